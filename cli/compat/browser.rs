@@ -19,9 +19,9 @@ use std::{path::Path, process::Command};
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome-headless-shell"];
 
 /// The maximum duration of an event handler in milliseconds.
-const HANDLER_MAX: f64 = 50.0;
+const HANDLER_MAX_MS: f64 = 50.0;
 
-const BUSY: &str = "ios-scenario 1
+const BUSY_SCENARIO: &str = "ios-scenario 1
 # Everything that can be drawn, five thousand times and more.
 expect ok
 cluster nodes=5 clients=3
@@ -36,7 +36,7 @@ at 950ms c0 put \"</script>\" \"<b>&\"
 run 2s
 ";
 
-const BROKEN: &str = "ios-scenario 1
+const FAILING_SCENARIO: &str = "ios-scenario 1
 expect violation liveness
 cluster nodes=3 clients=1
 seed 1
@@ -47,8 +47,11 @@ liveness within=1ms
 
 #[derive(serde::Deserialize)]
 struct SelfTestResult {
+    /// The elements drawn with idle time shortened.
     even: Counts,
+    /// The elements drawn on a linear time axis.
     linear: Counts,
+    /// The median duration of each event handler in milliseconds.
     measured: std::collections::BTreeMap<String, f64>,
     events: usize,
 }
@@ -60,7 +63,7 @@ fn draw(text: &str) -> Diagram {
 
 #[test]
 fn browser_draws_all_events() {
-    for (text, min_events) in [(BUSY, 5_000), (BROKEN, 50)] {
+    for (text, min_events) in [(BUSY_SCENARIO, 5_000), (FAILING_SCENARIO, 50)] {
         let diagram = draw(text);
         let result = run_self_test(&html(&diagram));
         assert!(diagram.size() >= min_events, "{} events", diagram.size());
@@ -72,14 +75,14 @@ fn browser_draws_all_events() {
 
 #[test]
 fn timed_handlers_of_a_large_page_are_quick() {
-    let page = html(&draw(BUSY));
+    let page = html(&draw(BUSY_SCENARIO));
     let is_quick = |_| {
         let measured = run_self_test(&page).measured;
         println!("medians in ms: {measured:?}");
-        ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX)
+        ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX_MS)
     };
     // Other load on the machine may slow down the handlers in one attempt, but is unlikely to do so in all three.
-    assert!((0..3).any(is_quick), "a handler takes {HANDLER_MAX} ms or more");
+    assert!((0..3).any(is_quick), "a handler takes {HANDLER_MAX_MS} ms or more");
 }
 
 /// Runs the page's self-test in the browser and returns its results.
@@ -99,7 +102,7 @@ fn run_self_test(page: &str) -> SelfTestResult {
         }
         printed = dom;
     }
-    panic!("the page did not test itself: {}", &printed[..printed.len().min(2000)]);
+    panic!("the page's self-test did not run: {}", &printed[..printed.len().min(2000)]);
 }
 
 fn dump_dom(browser: &str, profile: &Path, file: &Path) -> String {

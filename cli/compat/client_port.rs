@@ -16,7 +16,7 @@ fn stdout(command: &mut Command) -> String {
 
 #[test]
 fn ios_etcdctl_curl_and_prometheus_share_the_client_port() {
-    let mut cluster = Cluster::prepare_as(1, |hosts| {
+    let mut cluster = Cluster::prepare_with_config(1, |hosts| {
         format!("[[member]]\nid = 0\npeer = \"{0}:7100\"\nclient = \"{0}:7200\"\n", hosts[0])
     });
     cluster.start_member(0);

@@ -34,7 +34,7 @@ fn interpret(interpreter: &str, option: &str, program: String) -> Command {
 
 #[test]
 fn the_program_in_python_runs() {
-    etcd_python::directory();
+    etcd_python::require_installation();
     run("python", "hello from Python", |_, program| interpret("python3", "-c", program));
 }
 

@@ -7,8 +7,8 @@ use crate::{
         certificates::write_certificates,
         clean, eventually,
         import::{ADDRESSES, Import, PAGE, cluster, revision},
-        own_address,
         pages::lines,
+        unique_loopback_address,
     },
     tools::{search_path, tool},
 };
@@ -23,7 +23,7 @@ pub struct Etcd {
     pub address: String,
     url: String,
     /// The options that pass the client certificates to `etcdctl` and `ios import`.
-    certificates: Vec<String>,
+    tls_options: Vec<String>,
     _process: Process,
 }
 
@@ -36,12 +36,12 @@ impl Etcd {
     fn start_with_tls(address: Ipv4Addr, directory: &Path) -> Self {
         write_certificates(directory, vec![address.to_string()]);
         let file = |name: &str| directory.join(name).display().to_string();
-        let certificates = [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")];
-        let certificates = certificates.map(|(option, name)| [option.to_owned(), file(name)]).concat();
-        Self::serve(address, "https", directory, certificates)
+        let tls_options = [("--cacert", "ca"), ("--cert", "cert"), ("--key", "key")];
+        let tls_options = tls_options.map(|(option, name)| [option.to_owned(), file(name)]).concat();
+        Self::serve(address, "https", directory, tls_options)
     }
 
-    fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, certificates: Vec<String>) -> Self {
+    fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, tls_options: Vec<String>) -> Self {
         let (url, peers) = (format!("{scheme}://{address}:2379"), format!("http://{address}:2380"));
         let mut command = tool("etcd");
         clean(&mut command);
@@ -49,39 +49,39 @@ impl Etcd {
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
-        if let [_, authority, _, certificate, _, key] = &certificates[..] {
+        if let [_, authority, _, certificate, _, key] = &tls_options[..] {
             command.args(["--client-cert-auth", "--trusted-ca-file", authority]);
             command.args(["--cert-file", certificate, "--key-file", key]);
         }
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let address = format!("{address}:2379");
-        let etcd = Self { address, url, certificates, _process: Process(child.unwrap()) };
-        eventually("etcd serves", || etcd.ask(&["endpoint", "health"]).contains("is healthy"));
+        let etcd = Self { address, url, tls_options, _process: Process(child.unwrap()) };
+        eventually("etcd serves", || etcd.etcdctl(&["endpoint", "health"]).contains("is healthy"));
         etcd
     }
 
-    fn ask(&self, arguments: &[&str]) -> String {
-        let output = etcdctl_at(&self.url, arguments).args(&self.certificates).output().unwrap();
+    fn etcdctl(&self, arguments: &[&str]) -> String {
+        let output = etcdctl_at(&self.url, arguments).args(&self.tls_options).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 }
 
 #[test]
 fn etcd_is_imported_even_if_it_restarts() {
-    let (to, address) = (cluster(), own_address());
+    let (to, address) = (cluster(), unique_loopback_address());
     let etcd = Etcd::start(address, to.root.path());
-    let lease = etcd.ask(&["lease", "grant", "60"]);
+    let lease = etcd.etcdctl(&["lease", "grant", "60"]);
     let lease = lease.split(' ').nth(1).expect("the id is the second word");
-    etcd.ask(&["put", "a", "1", "--lease", lease]);
-    etcd.ask(&["put", "b", "1"]);
+    etcd.etcdctl(&["put", "a", "1", "--lease", lease]);
+    etcd.etcdctl(&["put", "b", "1"]);
     let mut import = Import::start(&to, &etcd.url, &[]);
     import.expect("2 keys are copied");
-    etcd.ask(&["del", "b"]);
+    etcd.etcdctl(&["del", "b"]);
     eventually("the deletion is copied", || to.ios(&["ls"]) == "a, 1\n");
     drop(etcd);
     import.expect("trying again");
     let etcd = Etcd::start(address, to.root.path());
-    etcd.ask(&["put", "c", "1"]);
+    etcd.etcdctl(&["put", "c", "1"]);
     eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nc, 1\n");
     let ended = import.end();
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys and 1 leases"), "{ended:?}");
@@ -91,14 +91,14 @@ fn etcd_is_imported_even_if_it_restarts() {
 #[test]
 fn an_etcd_with_tls_is_imported() {
     let to = cluster();
-    let etcd = Etcd::start_with_tls(own_address(), to.root.path());
-    etcd.ask(&["put", "a", "1"]);
-    let certificates: Vec<&str> = etcd.certificates.iter().map(|word| &**word).collect();
-    let refused = Import::start(&to, &etcd.url, &certificates[..2]).wait();
+    let etcd = Etcd::start_with_tls(unique_loopback_address(), to.root.path());
+    etcd.etcdctl(&["put", "a", "1"]);
+    let tls_options: Vec<&str> = etcd.tls_options.iter().map(|word| &**word).collect();
+    let refused = Import::start(&to, &etcd.url, &tls_options[..2]).wait();
     assert!(refused.code == Some(6) && refused.notices.contains("etcd: "), "without a certificate: {refused:?}");
-    let mut import = Import::start(&to, &etcd.url, &certificates);
+    let mut import = Import::start(&to, &etcd.url, &tls_options);
     import.expect("1 keys are copied");
-    etcd.ask(&["put", "b", "1"]);
+    etcd.etcdctl(&["put", "b", "1"]);
     eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nb, 1\n");
     let ended = import.end();
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
@@ -108,7 +108,7 @@ fn an_etcd_with_tls_is_imported() {
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();
-    let etcd = Etcd::start(own_address(), ios.root.path());
+    let etcd = Etcd::start(unique_loopback_address(), ios.root.path());
     let etcd = etcd.address.clone();
     let ios = ios.etcd_address(0).to_string();
     let value = |address: &str, key: &str| {
@@ -145,8 +145,8 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
 #[test]
 fn kubernetes_page_import_works() {
     let to = cluster();
-    let etcd = Etcd::start_with_tls(own_address(), to.root.path());
-    etcd.ask(&["put", "/registry/a", "1"]);
+    let etcd = Etcd::start_with_tls(unique_loopback_address(), to.root.path());
+    etcd.etcdctl(&["put", "/registry/a", "1"]);
     let line = include_str!("../../docs/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
     let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
     let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
@@ -158,10 +158,10 @@ fn kubernetes_page_import_works() {
 
 #[test]
 fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
-    let (ios, address) = (cluster(), own_address());
+    let (ios, address) = (cluster(), unique_loopback_address());
     let etcd = Etcd::start(address, ios.root.path());
     for key in ["a-deleted", "changed", "same", "z-deleted"] {
-        etcd.ask(&["put", key, "1"]);
+        etcd.etcdctl(&["put", key, "1"]);
     }
     let mut import = Import::start(&ios, &etcd.url, &[]);
     import.expect("4 keys are copied");
@@ -191,11 +191,11 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     run(&restore.replace(" N ", &format!(" {revision_bump} ")));
 
     let etcd = Etcd::start(address, ios.root.path());
-    assert_eq!(etcd.ask(&["get", "", "--prefix"]), "changed\n2\nleased\n1\nsame\n1\n");
-    assert!(etcd.ask(&["lease", "timetolive", &lease, "--keys"]).contains("[leased]"));
-    let written: serde_json::Value = serde_json::from_str(&etcd.ask(&["put", "new", "1", "-w", "json"])).unwrap();
+    assert_eq!(etcd.etcdctl(&["get", "", "--prefix"]), "changed\n2\nleased\n1\nsame\n1\n");
+    assert!(etcd.etcdctl(&["lease", "timetolive", &lease, "--keys"]).contains("[leased]"));
+    let written: serde_json::Value = serde_json::from_str(&etcd.etcdctl(&["put", "new", "1", "-w", "json"])).unwrap();
     assert!(written["header"]["revision"].as_u64().unwrap() > ios_revision);
-    let resumed = etcd.ask(&["watch", "new", "--rev", &(ios_revision + 1).to_string()]);
+    let resumed = etcd.etcdctl(&["watch", "new", "--rev", &(ios_revision + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
     // A second export must not ask for another bump by Ios's full revision. Otherwise, after a restore, etcd's revision

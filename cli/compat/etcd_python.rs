@@ -7,7 +7,7 @@ use crate::{
 use std::process::{Command, Output};
 
 /// The tests that are known to fail, with reasons. `cli/compat/etcd-suites/run` uses the same list.
-const EXCEPTIONS: &str = include_str!("etcd-suites/exceptions");
+const KNOWN_FAILURES: &str = include_str!("etcd-suites/exceptions");
 
 fn python(arguments: &[&str]) -> Command {
     let mut command = tool("python3");
@@ -16,15 +16,15 @@ fn python(arguments: &[&str]) -> Command {
     command
 }
 
-/// The prefix of the Python installation that has the clients and their tests.
-pub fn directory() -> String {
+/// The prefix of the Python installation that has the clients and their tests. Panics if they are missing.
+pub fn require_installation() -> String {
     let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
     require(&mut python(&["-c", program])).trim().to_owned()
 }
 
 /// Runs the tests at `location` except for those in `skipped` and the known failures.
-fn check(suite: &str, skipped: &[&str], mut pytest: Command, location: &[&str]) {
-    let known_failures = EXCEPTIONS.lines().filter_map(|line| line.strip_prefix(suite)?.split_whitespace().next());
+fn run_suite(suite: &str, skipped: &[&str], mut pytest: Command, location: &[&str]) {
+    let known_failures = KNOWN_FAILURES.lines().filter_map(|line| line.strip_prefix(suite)?.split_whitespace().next());
     let skipped: Vec<&str> = skipped.iter().copied().chain(known_failures).collect();
     pytest.args(["-k", &format!("not ({})", skipped.join(" or "))]).args(location);
     let Output { status, stdout, .. } = pytest.output().unwrap();
@@ -38,10 +38,10 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 /// many seconds are skipped.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
-    directory();
+    require_installation();
     // One above the port that the test of loopback host names uses.
     let port = 10_001 + std::process::id() % 10_000;
-    let mut cluster = Cluster::prepare_as(1, |addresses| {
+    let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];
         format!("[[member]]\nid = 0\npeer = \"{host}:7100\"\nclient = \"{host}:7200\"\netcd = \"127.0.0.1:{port}\"\n")
     });
@@ -50,17 +50,17 @@ fn the_tests_of_etcd3gw_pass() {
     let mut pytest = python(&PYTEST);
     pytest.env("TOOZ_TEST_ETCD_PORT", port.to_string()).env("TOOZ_TEST_HTTP_URL", format!("http://localhost:{port}"));
     pytest.current_dir(cluster.root.path());
-    check("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
+    run_suite("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
 }
 
 /// aetcd uses gRPC. Tests that watch or wait for many seconds are left out.
 #[test]
 fn the_tests_of_aetcd_pass() {
-    let directory = directory();
+    let directory = require_installation();
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut pytest = python(&PYTEST);
     pytest.env("TEST_ETCD_HTTP_URL", format!("http://{}", cluster.etcd_address(0))).current_dir(cluster.root.path());
     let tests = format!("{directory}/aetcd-1.0.0/tests/integration");
-    check("aetcd", &["watch_key", "lock_expire", "lock_refresh"], pytest, &[&tests]);
+    run_suite("aetcd", &["watch_key", "lock_expire", "lock_refresh"], pytest, &[&tests]);
 }

@@ -38,7 +38,7 @@ fn output_of(mut command: Command, input: &str) -> String {
 }
 
 /// Commands in the order in which they run, each with a part of its expected output.
-const KEYS: [(&str, &str); 16] = [
+const KEY_COMMANDS: [(&str, &str); 16] = [
     ("put a 1", "OK"),
     ("get a --print-value-only", "1\n"),
     ("put ab 2", "OK"),
@@ -61,7 +61,7 @@ const TRANSACTIONS: [(&str, &str); 3] = [
     ("value(\"a\") = \"x\"\n\nput c 5\n\nget c\n\n", "FAILURE\n\nc\n5\n"),
     ("\nput d 1\nput d 2\n\n\n", "duplicate key"),
 ];
-const CLUSTER: [(&str, &str); 11] = [
+const CLUSTER_COMMANDS: [(&str, &str); 11] = [
     ("endpoint health", "is healthy"),
     ("endpoint health --cluster", "is healthy"),
     ("endpoint status -w json", "\"leader\""),
@@ -90,12 +90,12 @@ fn check(cluster: &Cluster, arguments: &str, expected: &str) {
 fn etcdctl_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
-    KEYS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
+    KEY_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     for (input, expected) in TRANSACTIONS {
         let printed = ask(&cluster, "txn", input);
         assert!(printed.contains(expected), "etcdctl txn {input:?}: {printed}");
     }
-    CLUSTER.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
+    CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     assert_eq!(ask(&cluster, "alarm list", ""), "");
 
     // A snapshot is saved from one member.
@@ -175,8 +175,8 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
 fn locks_of_etcdctl_and_ios_exclude_each_other() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let held = cluster.root.path().join("held");
-    let hold = format!("touch {0}; while [ -e {0} ]; do sleep 0.05; done", held.display());
+    let marker_file = cluster.root.path().join("held");
+    let hold = format!("touch {0}; while [ -e {0} ]; do sleep 0.05; done", marker_file.display());
     let lock = |arguments: &[&str]| {
         let mut command = cluster.command(&["lock"]);
         command.args(arguments);
@@ -186,13 +186,13 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
         [etcdctl(&cluster, &[0], &["lock", "--", "x", "sh", "-c", &hold]), lock(&["x", "--", "sh", "-c", &hold])];
     for mut holder in holders {
         let mut holder = Process(holder.spawn().unwrap());
-        eventually("the lock is held", || held.exists());
+        eventually("the lock is held", || marker_file.exists());
         let attempt = lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
         assert_eq!(attempt.status.code(), Some(9), "the lock was not obtained in time");
         let mut waiter = Process(etcdctl(&cluster, &[0], &["lock", "x", "echo", "mine"]).spawn().unwrap());
         std::thread::sleep(std::time::Duration::from_millis(300));
         assert!(waiter.0.try_wait().unwrap().is_none(), "the lock is not free");
-        fs::remove_file(&held).unwrap();
+        fs::remove_file(&marker_file).unwrap();
         assert!(holder.0.wait().unwrap().success());
         assert!(waiter.0.wait().unwrap().success());
     }

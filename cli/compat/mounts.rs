@@ -2,7 +2,8 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually, own_address,
+        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
+        unique_loopback_address,
     },
     tools::{require_root, tool},
 };
@@ -77,7 +78,7 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     advised.cluster.kill(0);
     disk.move_data_here(&advised.cluster, 0);
     advised.cluster.start_member(0);
-    advised.recover("a member is on a disk of its own");
+    advised.wait_until_healthy("a member is on a disk of its own");
     let filler = disk.fill();
     advised.cluster.kill(0);
     let finding = advised.finding(0, "it does not answer (connection refused)");
@@ -85,7 +86,7 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     let finding = advised.finding(0, "its disk is full");
     assert!(finding.contains("delete other files on the disk"), "{finding}");
     fs::remove_file(filler).unwrap();
-    advised.recover("there is room again");
+    advised.wait_until_healthy("the disk has free space again");
 }
 
 #[test]
@@ -100,10 +101,10 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
 
     let filler = disk.fill();
     cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("its disk is full"));
+    eventually("the member logs the problem", || cluster.log(0).contains("its disk is full"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
     let found = doctor(&cluster);
-    assert!(found.contains("its disk is full") && found.contains("the member continues by itself"), "{found}");
+    assert!(found.contains("its disk is full") && found.contains("the member recovers automatically"), "{found}");
     fs::remove_file(filler).unwrap();
     cluster.ios(&["put", "a", "2"]);
     cluster.signal(0, Signal::TERM);
@@ -116,7 +117,7 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
         assert_success(&ios.arg(command).arg(&data).output().unwrap());
     }
     cluster.start_member(0);
-    eventually("it says so", || cluster.log(0).contains("its file system is read-only"));
+    eventually("the member logs the problem", || cluster.log(0).contains("its file system is read-only"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "2\n");
     disk.remount("rw");
     cluster.ios(&["put", "a", "3"]);
@@ -166,7 +167,7 @@ fn member_notices_that_its_data_directory_was_unmounted() {
 #[test]
 fn member_starts_as_soon_as_its_host_name_resolves() {
     require_root();
-    let cluster = Cluster::prepare_as(1, |addresses| {
+    let cluster = Cluster::prepare_with_config(1, |addresses| {
         format!("[[member]]\nid = 0\npeer = \"late.invalid:7100\"\nclient = \"{}:7200\"\n", addresses[0])
     });
     let hosts = cluster.root.path().join("hosts");
@@ -179,7 +180,7 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     let mut member = Process::start(unshare.stderr(File::create(cluster.root.path().join("n0.log")).unwrap()));
     eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
     // Written in place, because the bind mount would not show a replacement file.
-    fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
+    fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", unique_loopback_address())).unwrap();
     eventually("the member leads", || cluster.status(0).is_some_and(|status| status.leader.is_some()));
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
 }

@@ -46,7 +46,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
     let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     let mut restarted = None;
-    eventually("the doctor has a command", || {
+    eventually("the doctor prints a restart command", || {
         let (_, text) = as_root("doctor --timeout 300ms");
         restarted =
             commands(&text).into_iter().find(|it| it.starts_with("setpriv") && it.contains("--id 1")).map(shell);
@@ -63,7 +63,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
 }
 
 #[test]
-fn error_names_a_root_owned_file_and_the_repair_command() {
+fn error_reports_a_root_owned_file_and_the_repair_command() {
     require_root();
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];

@@ -1,7 +1,7 @@
 //! Checks a real member's metrics and the alert rules with Prometheus's own tools.
 
 use crate::{
-    fixture::{Cluster, Process, assert_success, http::get, own_address, pages::alert_of},
+    fixture::{Cluster, Process, assert_success, http::get, pages::alert_of, unique_loopback_address},
     tools::tool,
 };
 use serde_json::json;
@@ -24,7 +24,7 @@ impl Prometheus {
     pub fn start(directory: &Path, jobs: &str) -> Self {
         let config = format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}");
         fs::write(directory.join("prometheus.yml"), config).unwrap();
-        let address = SocketAddr::from((own_address(), 9090));
+        let address = SocketAddr::from((unique_loopback_address(), 9090));
         let mut command = tool("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series", "--log.level=error"]);
         command.arg(format!("--web.listen-address={address}")).current_dir(directory);
@@ -49,7 +49,7 @@ fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
 }
 
-/// Checks whether an alert fires given over an hour of these series, with one sample per minute.
+/// Checks whether an alert fires after 65 minutes of these series, which have one sample per minute.
 fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
     let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
     let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");
@@ -63,7 +63,7 @@ fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
 
 #[test]
 fn alerts_compare_the_members() {
-    for (alert, metric, normal, deviant) in [
+    for (alert, metric, normal, abnormal) in [
         ("IosOtherCluster", "ios_cluster_info{cluster_id=\"a\"}", "1", ("ios_cluster_info{cluster_id=\"b\"}", "1")),
         ("IosVersionsDiffer", "ios_build_info{version=\"1\"}", "1", ("ios_build_info{version=\"2\"}", "1")),
         ("IosAddressesDiffer", "ios_addresses_checksum", "7", ("ios_addresses_checksum", "8")),
@@ -79,7 +79,7 @@ fn alerts_compare_the_members() {
             common.chain([series(0, metric, normal), series(1, name, values)]).collect::<Vec<_>>()
         };
         assert_alert(alert, &with_second_member((metric, normal)), false);
-        assert_alert(alert, &with_second_member(deviant), true);
+        assert_alert(alert, &with_second_member(abnormal), true);
     }
     for (id, fires) in [("0", true), ("1", false)] {
         assert_alert("IosOtherMember", &[series(0, "ios_member_id", "0"), series(1, "ios_member_id", id)], fires);

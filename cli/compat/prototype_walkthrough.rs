@@ -1,7 +1,7 @@
 //! The commands of `docs/prototype.md`: a shell runs them in order, and each must print the output that the page shows.
 
 use crate::{
-    fixture::{IOS, clean, own_address},
+    fixture::{IOS, clean, unique_loopback_address},
     tools::tool,
 };
 use std::{fs, path::Path, process::Stdio};
@@ -31,7 +31,7 @@ fn steps() -> Vec<(&'static str, String)> {
 #[test]
 fn prototype_page_transcript_matches() {
     let root = tempfile::tempdir().unwrap();
-    let address = own_address().to_string();
+    let address = unique_loopback_address().to_string();
     fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();
     // Like the built-in configuration, but with an address that only this test uses.
     let config = format!("[[member]]\nid = 0\npeer = \"{address}:8090\"\nclient = \"{address}:8080\"\n");

@@ -32,14 +32,14 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
         !status.contains("TracerPid:\t0\n")
     };
     let tasks = || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map_while(Result::ok);
-    eventually("strace has all threads", || tasks().all(is_traced));
+    eventually("strace is attached to all threads", || tasks().all(is_traced));
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
-    eventually("it says so", || cluster.log(leader).contains("its file system is read-only"));
+    eventually("the member logs the problem", || cluster.log(leader).contains("its file system is read-only"));
     // On SIGTERM `strace` detaches, and writes succeed again.
     kill_process(Pid::from_child(&strace), Signal::TERM).unwrap();
     strace.wait().unwrap();
     let health = || cluster.command(&["health", "--timeout", "1s"]).output().unwrap();
-    eventually("it is healthy again", || health().status.success());
+    eventually("the cluster is healthy again", || health().status.success());
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
@@ -65,10 +65,10 @@ fn starting_member_is_live_but_not_ready() {
     let (code, text) = get(http, "/readyz");
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
     // The client address is bound after the HTTP address.
-    eventually("it refuses native clients", || {
+    eventually("the member refuses native clients", || {
         ask_report(client, Span::secs(20)).unwrap_err().to_string() == "the member is still starting"
     });
-    eventually("it is ready", || get(http, "/readyz").0 == 200);
+    eventually("the member is ready", || get(http, "/readyz").0 == 200);
     ask_report(client, Span::secs(20)).unwrap();
     drop(member.0.stdin.take());
     assert_eq!(member.end().0, Some(0));
@@ -96,7 +96,7 @@ impl Drop for SlowDisk {
 }
 
 #[test]
-fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
+fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
     // The threshold is as high as 500 ms, because the machine's real disk may be slow for a moment.
     let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
     cluster.leader();
@@ -108,7 +108,7 @@ fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
         slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
     let reports_slow_disk =
-        |finding: &Value| finding["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
+        |finding: &Value| finding["what"].as_str().unwrap().contains("its disk is slow: one sync in a hundred takes");
     eventually("the doctor finds the disk slow", || {
         let (found, code) = ask(&cluster, &["doctor"]);
         code == 8 && found.iter().any(reports_slow_disk)
@@ -119,9 +119,9 @@ fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
 #[test]
 fn doctor_finds_a_wrong_clock() {
     let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
-    cluster.start_member_after(1, &format!("export LD_PRELOAD={} FAKETIME=+3600s", faketime().display()));
+    cluster.start_member_with_setup(1, &format!("export LD_PRELOAD={} FAKETIME=+3600s", faketime().display()));
     [0, 2].into_iter().for_each(|id| cluster.start_member(id));
-    eventually("everybody follows", || {
+    eventually("every member knows the leader", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
     });
     let found = findings(&cluster);

@@ -65,12 +65,12 @@ impl Member {
             "export IOS_NODE_ETCD_CERTIFICATE={root}/own.crt IOS_NODE_ETCD_KEY={root}/own.key \
              IOS_NODE_ETCD_CLIENT_CA={root}/trusted.crt"
         );
-        self.0.start_member_after(0, &settings);
+        self.0.start_member_with_setup(0, &settings);
         self.0.leader();
     }
 
     /// Whether the member serves curl with this client certificate, over TLS 1.2 and over TLS 1.3.
-    fn serves(&self, client: &str) -> [bool; 2] {
+    fn accepts_client(&self, client: &str) -> [bool; 2] {
         ["1.2", "1.3"].map(|version| {
             let mut curl = tool("curl");
             curl.args(["-sf", "--noproxy", "*", "--tls-max", version, "--cacert", "trusted.crt"]);
@@ -99,7 +99,7 @@ fn the_kinds_of_certificates_that_etcd_accepts_are_accepted() {
     member.issue_version_1("version-1", "ca", 30);
     member.start("p521", "ca.crt ca521.crt self.crt");
     for client in ["good", "p521", "self", "version-1"] {
-        assert_eq!(member.serves(client), [true; 2], "{client}");
+        assert_eq!(member.accepts_client(client), [true; 2], "{client}");
     }
 }
 
@@ -138,15 +138,15 @@ fn invalid_certificates_are_refused() {
         ("by-a-client", "has X.509 version 1"),
         ("only-server", "lacks the extended key usage clientAuth"),
         ("expired", "the certificate has expired at"),
-        ("stranger", "is that of an authority"),
+        ("stranger", "belongs to an authority"),
     ] {
-        assert_eq!(member.serves(client), [false; 2], "{client}");
+        assert_eq!(member.accepts_client(client), [false; 2], "{client}");
         member.wait_for_log(why);
     }
     assert_eq!(member.metric("ios_tls_handshake_failures_total"), 10.0);
     let log = member.0.log(0);
-    member.run(log.split_once("This makes a good one: ").unwrap().1.split_once('"').unwrap().0);
-    assert_eq!(member.serves("new"), [true; 2], "the advice works");
+    member.run(log.split_once("To issue a valid one: ").unwrap().1.split_once('"').unwrap().0);
+    assert_eq!(member.accepts_client("new"), [true; 2], "the advice works");
 }
 
 #[test]
@@ -161,11 +161,11 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
     };
     member.run("cp expired.crt own.crt; cp expired.key own.key");
     member.wait_for_log("own.crt: has expired at");
-    assert_eq!((member.serves("good"), days_left()), ([true; 2], 30.0));
+    assert_eq!((member.accepts_client("good"), days_left()), ([true; 2], 30.0));
     assert!(member.metric("ios_tls_reload_failures_total") > 0.0);
     member.run("cp renewed.crt own.crt; cp renewed.key own.key");
-    eventually("the renewed one is used", || days_left() == 60.0);
-    assert_eq!(member.serves("good"), [true; 2]);
+    eventually("the renewed certificate is used", || days_left() == 60.0);
+    assert_eq!(member.accepts_client("good"), [true; 2]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Finds the programs that `cli/compat/install` installs, and names that script in the error if a program is missing.
+//! Finds the programs that `cli/compat/install` installs, and refers to that script if a program is missing.
 
 use std::{
     env,
@@ -8,28 +8,28 @@ use std::{
     process::Command,
 };
 
-pub const INSTALL: &str = "To install the tools of these tests: cli/compat/install";
+pub const INSTALL_HINT: &str = "To install the tools of these tests: cli/compat/install";
 /// The directory of the tools that are not system packages.
-const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
+const TARGET_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 
 /// The value of `PATH` for tools.
 pub fn search_path() -> OsString {
-    let local = ["etcd-3.5", "etcd-python/bin"].map(|directory| Path::new(TARGET).join(directory));
+    let local = ["etcd-3.5", "etcd-python/bin"].map(|directory| Path::new(TARGET_DIR).join(directory));
     env::join_paths(local.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
 }
 
 /// A command for this program. Panics if it is missing.
 pub fn tool(name: &str) -> Command {
     let found = env::split_paths(&search_path()).map(|directory| directory.join(name)).find(|path| path.is_file());
-    let mut command = Command::new(found.unwrap_or_else(|| panic!("{name} is missing. {INSTALL}")));
-    command.env("NODE_PATH", Path::new(TARGET).join("etcd3/node_modules"));
+    let mut command = Command::new(found.unwrap_or_else(|| panic!("{name} is missing. {INSTALL_HINT}")));
+    command.env("NODE_PATH", Path::new(TARGET_DIR).join("etcd3/node_modules"));
     command
 }
 
 /// Runs `probe`, which checks that a library is installed, and returns its output. Panics if it fails.
 pub fn require(probe: &mut Command) -> String {
     let output = probe.output().unwrap();
-    assert!(output.status.success(), "{probe:?} fails. {INSTALL}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{probe:?} fails. {INSTALL_HINT}\n{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -41,5 +41,5 @@ pub fn require_root() {
 pub fn faketime() -> PathBuf {
     let directories = fs::read_dir("/usr/lib").unwrap().map(|entry| entry.unwrap().path());
     let found = directories.map(|directory| directory.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
-    found.unwrap_or_else(|| panic!("faketime is missing. {INSTALL}"))
+    found.unwrap_or_else(|| panic!("faketime is missing. {INSTALL_HINT}"))
 }

@@ -21,7 +21,7 @@ fn resolve(address: &str) -> io::Result<IpAddr> {
 }
 
 /// The members whose peer address belongs to this machine.
-pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
+pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     // Only an address of this machine can be bound.
     let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
     std::thread::scope(|scope| {
@@ -34,7 +34,7 @@ pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
 /// directory may be copied later.
 pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
-        && let [local] = members_here(file)[..]
+        && let [local] = local_members(file)[..]
         && local != id
     {
         notice(format_args!(
@@ -62,7 +62,7 @@ impl Port {
         }
     }
 
-    fn of(self, addresses: &Addresses) -> Option<&String> {
+    fn address_in(self, addresses: &Addresses) -> Option<&String> {
         match self {
             Port::Peer => addresses.peer.as_ref(),
             Port::Client => addresses.client.as_ref(),
@@ -77,9 +77,12 @@ pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
         let current = roster.voters.get(id);
         for port in PORTS {
-            let is_new = |address: &&String| current.and_then(|disk| port.of(&disk.addresses)) != Some(address);
-            let Some(address) = port.of(addresses).filter(is_new) else { continue };
-            let checked = match PORTS.iter().find(|other| **other != port && other.of(addresses) == Some(address)) {
+            let is_new = |address: &&String| current.and_then(|disk| port.address_in(&disk.addresses)) != Some(address);
+            let Some(address) = port.address_in(addresses).filter(is_new) else { continue };
+            let checked = match PORTS
+                .iter()
+                .find(|other| **other != port && other.address_in(addresses) == Some(address))
+            {
                 Some(other) => Err(format!("it is its `{}` address too", other.key())),
                 None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
             };
@@ -99,7 +102,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
         return Ok(());
     }
-    let mut others = roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.of(&it.1.addresses));
+    let mut others =
+        roster.voters.iter().filter(|(other, _)| **other != id).filter_map(|it| port.address_in(&it.1.addresses));
     match others.find(|other| resolve(other).is_ok_and(|ip| !ip.is_loopback())) {
         Some(other) => Err(format!("it is a loopback address, which the machine of {other} cannot reach")),
         None => Ok(()),

@@ -17,7 +17,7 @@ use std::{ffi::c_long, time::Duration};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay`: the bindings have no constant for it.
-const PURGE_DELAY: mi_option_t = 15;
+const PURGE_DELAY_OPTION: mi_option_t = 15;
 
 /// The purge delay in milliseconds. It spans several snapshots under full load.
 const PURGE_DELAY_MS: c_long = 10_000;
@@ -26,7 +26,7 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps freed memory for [`PURGE_DELAY_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
     // SAFETY: the call stores a number, and every delay is valid.
-    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
+    unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
 /// Returns memory of all threads to the system once it has been free for long enough. Never returns.
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn purge_delay_constant_matches_mimalloc() {
         // SAFETY: the call reads a number.
-        let get = || unsafe { mi_option_get(PURGE_DELAY) };
+        let get = || unsafe { mi_option_get(PURGE_DELAY_OPTION) };
         assert_eq!(get(), 1000, "only the purge delay has this default");
         keep_free_memory();
         assert_eq!(get(), PURGE_DELAY_MS);

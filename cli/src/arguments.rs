@@ -12,7 +12,10 @@ use crate::{
     dev::Dev,
     kv_commands::arguments::KvCommand,
     member::MemberCommand,
-    options::{Format, GLOBAL, Global, MemberArguments, PREFIX, Serve, node, span, variables, without_empty_variable},
+    options::{
+        ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, node, span, variables,
+        without_empty_variable,
+    },
     output,
     quorum::Quorum,
     recover::arguments::Recover,
@@ -62,9 +65,9 @@ pub struct Arguments {
     #[command(flatten)]
     pub global: Global,
     /// Same as `--output json`
-    #[arg(long, global = true, help_heading = GLOBAL)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     json: bool,
-    /// None starts the interactive client.
+    /// Without a command, the interactive client starts.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
@@ -106,7 +109,7 @@ impl Arguments {
         let why = match &arguments.command {
             Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints the bytes of the value only",
             Some(Command::Kv(KvCommand::Export { .. })) if format == Format::Json => return Ok(arguments),
-            Some(command) if command.has_formats() => return Ok(arguments),
+            Some(command) if command.accepts_output_format() => return Ok(arguments),
             None | Some(Command::Repl) => {
                 "the interactive client has one format; use a single command, such as: ios get KEY --output json"
             }
@@ -133,14 +136,15 @@ fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
 /// misspelt `IOS_ENDPOINTS`, for example, would send the command to another cluster.
 fn misspelt_variable(variables: &[String], command: &clap::Command) -> Option<String> {
     let variables_of = |command: &clap::Command| {
-        let names = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str()?.strip_prefix(PREFIX));
+        let names =
+            command.get_arguments().filter_map(|argument| argument.get_env()?.to_str()?.strip_prefix(ENV_PREFIX));
         names.map(str::to_owned).collect::<Vec<_>>()
     };
     let known: Vec<String> = command.get_subcommands().flat_map(variables_of).chain(variables_of(command)).collect();
     variables.iter().find_map(|variable| {
-        let name = variable.strip_prefix(PREFIX)?;
+        let name = variable.strip_prefix(ENV_PREFIX)?;
         let closest = closest_name(name, known.iter().map(String::as_str)).filter(|closest| *closest != name)?;
-        Some(format!("unknown environment variable {variable}; did you mean {PREFIX}{closest}?"))
+        Some(format!("unknown environment variable {variable}; did you mean {ENV_PREFIX}{closest}?"))
     })
 }
 
@@ -182,15 +186,15 @@ pub enum Command {
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60s", value_parser = span)]
         wait: Option<Span>,
     },
-    /// Find present and coming problems, and print how to solve each
+    /// Find current and imminent problems, and print how to solve each
     ///
     /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.
     #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^wrong")]
     Doctor,
     /// Save the state of a running cluster to a file
     ///
-    /// The file holds every write that was acknowledged before the command began. A file that is cut off or damaged is
-    /// never taken for a backup.
+    /// The file holds every write that was acknowledged before the command began. A truncated or damaged file is
+    /// always rejected.
     #[command(before_help = "Examples:\n  ios backup ios.backup\n  \
                              ios backup --every 1h --keep 24 /backups/ios.backup\n  \
                              ios backup - | gzip > ios.backup.gz\n  \
@@ -199,8 +203,8 @@ pub enum Command {
     /// Format a data directory for one member of a new cluster with the state of a backup
     ///
     /// Run this for every member, with the same file, then start them. Revisions and fencing tokens continue at a
-    /// number made of the time of day, so none is given out twice if the clocks are right. Leases keep their keys, get
-    /// new ids, and their time starts again.
+    /// number derived from the wall clock, so none is issued twice if the clocks are correct. Leases keep their keys
+    /// and get new ids, and their TTLs restart.
     #[command(before_help = "Example:\n  ios restore ios.backup --id 0 --config ios.toml --data /var/lib/ios")]
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
@@ -260,7 +264,7 @@ pub enum Command {
 
 impl Command {
     /// Whether the command accepts `--read`.
-    pub fn reads(&self) -> bool {
+    pub fn accepts_read_mode(&self) -> bool {
         match self {
             Command::Kv(command) => command.reads(),
             _ => matches!(self, Command::Repl | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
@@ -268,7 +272,7 @@ impl Command {
     }
 
     /// Whether the command accepts `--output`.
-    fn has_formats(&self) -> bool {
+    fn accepts_output_format(&self) -> bool {
         use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. }),

@@ -8,7 +8,7 @@ use crate::{
     output::line,
 };
 use clap::Subcommand;
-use iosdb_client::{ChangeError, Changed, Operator, driver::ask};
+use iosdb_client::{ChangeError, EditOutcome, Operator, driver::ask};
 use iosdb_core::{
     Edit, EditError, Setting,
     message::{Admin, ClientRequest, ClientResponse, InForce},
@@ -27,7 +27,7 @@ pub enum Cluster {
         #[arg(help = format!("Values as in ios.toml, for these settings: {}", config::changeable_keys()))]
         settings: Vec<Setting>,
     },
-    /// Let the cluster use what this version adds. Older programs cannot open its data directories any more
+    /// Enable this version's new features in the cluster. Older versions can then no longer open its data directories
     ///
     /// Upgrade the program of every member first.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
@@ -62,13 +62,13 @@ pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     newest.ok_or_else(|| CommandError::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
 }
 
-/// A client that can change the configuration of the cluster named on the command line.
+/// A client that can change the configuration of the cluster given on the command line.
 pub fn operator(global: &Global) -> Result<Operator, CommandError> {
     Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
 }
 
 /// Changes the configuration, and waits until the new one is in force.
-pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<Changed, CommandError> {
+pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
     Ok(operator(global)?.change(edit, force)?)
 }
 
@@ -76,7 +76,7 @@ impl From<ChangeError> for CommandError {
     fn from(error: ChangeError) -> Self {
         let exit = match error {
             ChangeError::Unreachable(_) => Exit::Unreachable,
-            ChangeError::Edit(EditError::NoMember(_)) => Exit::Usage,
+            ChangeError::Edit(EditError::NotAMember(_)) => Exit::Usage,
             ChangeError::Edit(_) | ChangeError::NotDone(_) => Exit::NotDone,
             ChangeError::Unknown(_) => Exit::Unknown,
         };

@@ -92,7 +92,7 @@ pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
         error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
     };
     let Some(errors) = endpoints.iter().map(wrong_port_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
-    let message = format!("{}. Name the `client` address of a member with --endpoints", errors.join("; "));
+    let message = format!("{}. Specify the `client` address of a member with --endpoints", errors.join("; "));
     Err(CommandError::new(Exit::Unreachable, message))
 }
 
@@ -107,11 +107,11 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
 pub struct Connection {
     pub client: Driver,
     options: ClientOptions,
-    read: ReadMode,
+    read_mode: ReadMode,
     timeout: Span,
     endpoints: Vec<String>,
     /// True once an endpoint has answered, or [`check_ports`] has passed.
-    is_checked: bool,
+    are_ports_checked: bool,
 }
 
 pub struct Answer {
@@ -129,10 +129,10 @@ impl Connection {
         Ok(Self {
             client,
             options: client_options(global),
-            read: global.read.unwrap_or_default(),
+            read_mode: global.read.unwrap_or_default(),
             timeout: global.timeout,
             endpoints,
-            is_checked: false,
+            are_ports_checked: false,
         })
     }
 
@@ -150,7 +150,7 @@ impl Connection {
     ) -> Result<Vec<Answer>, CommandError> {
         let execution_mode = match access {
             Access::Write => ExecutionMode::Write,
-            Access::Read => ExecutionMode::Read(self.read),
+            Access::Read => ExecutionMode::Read(self.read_mode),
         };
         let deadline = self.client.now() + self.timeout;
         let operations: Vec<_> =
@@ -172,20 +172,20 @@ impl Connection {
             }
             let has_wrong_port = self.client.connection_errors().any(|(_, error)| error.starts_with(WRONG_PORT));
             if has_wrong_port
-                && !std::mem::replace(&mut self.is_checked, true)
+                && !std::mem::replace(&mut self.are_ports_checked, true)
                 && let Err(error) = check_ports(&self.endpoints)
             {
                 // The client is replaced to discard the pending operation. Otherwise it would be sent later, when the
                 // interactive client continues.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| CommandError::system("create a client", error))?;
-                self.is_checked = false;
+                self.are_ports_checked = false;
                 return Err(error);
             }
         };
         match outcome {
             Outcome::Done { revision, reply } => {
-                self.is_checked = true;
+                self.are_ports_checked = true;
                 Ok(Answer { revision, reply })
             }
             Outcome::NotDone { why } => Err(self.with_connection_errors(CommandError::not_done(&why))),

@@ -40,7 +40,7 @@ pub struct Dev {
     /// Number of members [default: 3, or as many as the --config file has; its other settings apply too]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: Option<u8>,
-    /// Client port of the first member. Ports between members begin 10 above it, HTTP ports 4265 above
+    /// Client port of the first member. Peer ports begin 10 above it, and HTTP ports 4265 above it
     #[arg(long, value_name = "PORT", default_value_t = crate::config::CLIENT_PORT)]
     pub base_port: u16,
     /// Keep the data in this directory. Without it, data is temporary and removed at the end
@@ -146,7 +146,7 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
         Some(data) => {
             // Members that run as root refuse another user's directory. A directory that does not exist yet is fine,
             // because root will own it.
-            if let Some(owner) = Owner::other_than_root(data).filter(|_| data.exists()) {
+            if let Some(owner) = Owner::to_preserve_as_root(data).filter(|_| data.exists()) {
                 let error = DirectoryError::OtherOwner { path: data.clone(), owner };
                 let command = shell_commands::as_user(owner, &shell_commands::own_command());
                 return Err(CommandError::new(Exit::Usage, format!("{error}. Run it as that user: {command}")));
@@ -157,9 +157,13 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
         }
         None => temp_dir::create(&std::env::temp_dir(), "ios-dev")?,
     };
-    let launched = LocalCluster::new(&program, &root);
-    let mut members =
-        DevMembers { launched, temporary: dev.data.is_none(), restart_commands: Vec::new(), crashed: None };
+    let local_cluster = LocalCluster::new(&program, &root);
+    let mut members = DevMembers {
+        local_cluster,
+        is_temporary: dev.data.is_none(),
+        restart_commands: Vec::new(),
+        first_crashed_id: None,
+    };
     let outcome = run_cluster(global, &cluster, &mut members, &stop);
     members.shut_down(&cluster);
     outcome
@@ -171,7 +175,7 @@ fn run_cluster(
     members: &mut DevMembers,
     stop: &AtomicBool,
 ) -> Result<Exit, CommandError> {
-    let config = members.launched.config();
+    let config = members.local_cluster.config();
     write_config(cluster, &config)?;
     for id in 0..cluster.nodes {
         members.start(global, (Ipv4Addr::LOCALHOST, cluster.base_port + u16::from(id)).into())?;
@@ -219,19 +223,19 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
 }
 
 struct DevMembers {
-    launched: LocalCluster,
+    local_cluster: LocalCluster,
     /// Whether the directory was created for this run only.
-    temporary: bool,
+    is_temporary: bool,
     /// The shell command that starts each member again.
     restart_commands: Vec<String>,
     /// The first member that was killed, or that stopped because of an error.
-    crashed: Option<u8>,
+    first_crashed_id: Option<u8>,
 }
 
 impl DevMembers {
     /// Starts the member with the next id.
     fn start(&mut self, global: &Global, client: SocketAddr) -> Result<(), CommandError> {
-        let member = self.launched.add(client);
+        let member = self.local_cluster.add(client);
         let (level, listen) = (global.log.as_deref().unwrap_or("info"), Listen::default());
         let (id, config, data) = (NodeId(member.id), Some(&*member.config), &member.data);
         let restart = ServeCommand { id, config, data, listen: &listen, log: Some(level) }.text().ok_or_else(|| {
@@ -248,9 +252,9 @@ impl DevMembers {
     /// Prints a notice for each member that has exited since the last call.
     fn report_exits(&mut self) {
         for (id, restart) in (0..).zip(&self.restart_commands) {
-            let member = self.launched.get_mut(id);
+            let member = self.local_cluster.get_mut(id);
             let Some(status) = member.exit_status() else { continue };
-            self.crashed = self.crashed.or((!status.success()).then_some(id));
+            self.first_crashed_id = self.first_crashed_id.or((!status.success()).then_some(id));
             notice(format_args!(
                 "n{id} has stopped ({}); its log is {}",
                 describe_exit(status),
@@ -265,16 +269,16 @@ impl DevMembers {
 
     /// The members that were started.
     fn started(&self) -> &[MemberProcess] {
-        &self.launched.members()[..self.restart_commands.len()]
+        &self.local_cluster.members()[..self.restart_commands.len()]
     }
 
     /// Stops all members. Then removes the directory if it is temporary, unless a member crashed or is still running.
     fn shut_down(&mut self, cluster: &DevCluster) {
-        for id in self.launched.ids() {
-            let has_failed = self.launched.get_mut(id).stop().is_some_and(|status| !status.success());
-            self.crashed = self.crashed.or(has_failed.then_some(id));
+        for id in self.local_cluster.ids() {
+            let has_failed = self.local_cluster.get_mut(id).stop().is_some_and(|status| !status.success());
+            self.first_crashed_id = self.first_crashed_id.or(has_failed.then_some(id));
         }
-        let root = quoted(&self.launched.root().display().to_string());
+        let root = quoted(&self.local_cluster.root().display().to_string());
         match self.remove_temporary_data() {
             _ if self.started().is_empty() => {}
             Ok(true) => notice("stopped; the temporary data is removed"),
@@ -292,17 +296,17 @@ impl DevMembers {
     /// Removes the directory if it is temporary, and returns whether it did. The error explains why a temporary
     /// directory had to be kept.
     fn remove_temporary_data(&self) -> Result<bool, String> {
-        if !self.temporary {
+        if !self.is_temporary {
             return Ok(false);
         }
-        if let Some(id) = self.crashed {
+        if let Some(id) = self.first_crashed_id {
             return Err(format!("n{id} did not stop cleanly"));
         }
         // A member that was restarted by hand holds the lock of its directory. The locks taken here keep members from
         // starting while their data is deleted.
         let mut locks = Vec::new();
         for member in self.started() {
-            match Directory::claim(&member.data) {
+            match Directory::lock_for_removal(&member.data) {
                 Ok(directory) => locks.push(directory),
                 Err(DirectoryError::Locked { .. }) => {
                     return Err(format!("n{} was restarted by hand and is still running", member.id));
@@ -310,7 +314,8 @@ impl DevMembers {
                 Err(error) => return Err(error.to_string()),
             }
         }
-        fs::remove_dir_all(self.launched.root()).map_err(|error| format!("the data cannot be deleted: {error}"))?;
+        fs::remove_dir_all(self.local_cluster.root())
+            .map_err(|error| format!("the data cannot be deleted: {error}"))?;
         Ok(true)
     }
 }
@@ -319,7 +324,7 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
     line(format_args!(
         "cluster of {} in {}; press Ctrl-C to stop it",
         cluster.nodes,
-        members.launched.root().display()
+        members.local_cluster.root().display()
     ))?;
     for (member, etcd) in members.started().iter().zip(&cluster.etcd_ports) {
         let (id, client, pid) = (member.id, member.client.port(), Pid::as_raw(member.pid()));
@@ -329,8 +334,8 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
              etcd 127.0.0.1:{etcd}  pid {pid}"
         ))?;
     }
-    line("ios, etcdctl and curl each work at all of the addresses clients, http and etcd")?;
-    if members.temporary {
+    line("ios, etcdctl and curl all work at each of the `clients`, `http` and `etcd` addresses")?;
+    if members.is_temporary {
         line(format_args!(
             "the data is temporary and removed at the end. To keep it:  {} --data DIR",
             cluster.command
@@ -345,7 +350,7 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
     if cluster.has_default_ports()
         && cluster.etcd_ports[..] != (first..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
     {
-        line(format_args!("ports from {first} on are in use, so clients of etcd need other ones:"))?;
+        line(format_args!("ports from {first} on are in use, so etcd clients need other ports:"))?;
     }
     line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}"))?;
     line(format_args!("health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
@@ -364,7 +369,7 @@ fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, Comman
             notice("all members have stopped");
             return Ok(Exit::Error);
         }
-        if !ready && let Some(leader) = members.launched.leader() {
+        if !ready && let Some(leader) = members.local_cluster.leader() {
             ready = true;
             line(format_args!("ready: n{leader} leads"))?;
         }

@@ -59,14 +59,14 @@ struct Subject<'a> {
     member: &'a PolledMember,
     report: &'a Report,
     status: &'a Status,
-    all: &'a [PolledMember],
+    members: &'a [PolledMember],
 }
 
 /// Checks for current problems. Causes are listed before their consequences.
 const ROOT_CAUSE_CHECKS: &[Check] = &[
     CrossMember("other-cluster", cluster_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),
-    CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmful),
+    CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmful_mismatch),
     Local(&conditions::ADDRESS_CHANGED, remedies::address_changed),
     CrossMember("other-member", id_mismatch),
     CrossMember("state-differs", state_mismatch),
@@ -108,7 +108,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::CERTIFICATE_REJECTED, remedies::certificate),
     Local(&conditions::CERTIFICATE_UNSUITABLE, remedies::unsuitable_certificate),
     CrossMember("versions-differ", version_mismatch),
-    CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmless),
+    CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmless_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmless_loopback),
     CrossMember("clock-off", clock_skew),
 ];
@@ -128,7 +128,7 @@ pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
                 continue;
             }
         };
-        let subject = Subject { position, member, report, status: &report.status, all: members };
+        let subject = Subject { position, member, report, status: &report.status, members };
         let run = |check: &'static Check| Some((check, check.run(&subject)?));
         if let Some((check, problem)) = ROOT_CAUSE_CHECKS.iter().find_map(run) {
             add(check.name(), true, problem);
@@ -164,7 +164,7 @@ impl Subject<'_> {
     /// The reports of all other members, with their indexes in the list.
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
         let answered =
-            self.all.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
+            self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
         answered.filter(|(index, _)| *index != self.position)
     }
 
@@ -179,20 +179,20 @@ impl Subject<'_> {
     }
 
     /// The member's configuration file, worded for use in a sentence.
-    fn file(&self) -> String {
+    fn config_file(&self) -> String {
         let file = self.member.start.as_ref().map(|start| &start.launch.config).filter(|file| !file.is_empty());
         file.map_or_else(|| "its configuration".to_owned(), |file| quoted(file))
     }
 
     /// The member's data directory, worded for use in a sentence.
-    fn data(&self) -> String {
+    fn data_directory(&self) -> String {
         let start = self.member.start.as_ref();
         start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.launch.data))
     }
 
     /// Compares one property across all reports. If another value is more common than this member's, returns the report
     /// of a member with that value.
-    fn outvoted_by<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
+    fn more_common_report<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
         let own_value = property(self.report);
         let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own_value).count();
         let wins = |(index, other): &(usize, &Report)| {
@@ -212,7 +212,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         return problem;
     }
     if error == Refusal::NotReady.to_string() {
-        let next = "wait until it has read its data; if that lasts, its log says what it waits for";
+        let next = "wait until it has read its data; if this persists, its log says what it waits for";
         return ("it is still starting".to_owned(), next.into());
     }
     let is_reachable_by_peers = |node| statuses(all).any(|status| status.reachable.contains(node));
@@ -229,7 +229,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
                 *command = format!("kill -9 {rest}");
             }
         }
-        next.text = format!("its port accepts connections, so it hangs or is overloaded; if that lasts, {}", next.text);
+        next.text =
+            format!("its port accepts connections, so it hangs or is overloaded; if this persists, {}", next.text);
         return (description, next);
     }
     if let Some(started) = member.start.as_ref().filter(|start| start.is_blank) {
@@ -246,7 +247,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
-        let mut next = start(member).after("find that process and stop it");
+        let mut next = start(member).preceded_by("find that process and stop it");
         next.commands.insert(0, find_listener(port));
         return (description, next);
     }
@@ -254,8 +255,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     if statuses(all).next().is_none() {
         // No member answers, so nothing more is known, and a new disk would have no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
-        next.text += " (if it runs, its name may stand for a loopback address on its machine too: see its log)";
-    } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_here) {
+        next.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
+    } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
         // The member's data directory cannot be inspected from here, so it might be lost.
         next.text += &format!(" ({})", replace_inline(member, all));
     } else if let Some(started) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
@@ -270,7 +271,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     subject.status.cluster?;
-    let other = subject.outvoted_by(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
+    let other =
+        subject.more_common_report(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
     // This member may have displaced a member of the other cluster from its address. That cluster then knows the
     // command that starts the displaced member.
@@ -280,13 +282,14 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
         (Some(expected_launch), Some(own)) => {
-            let text = format!("stop it, and start the member that has this address{}", subject.member.on_machine());
+            let text =
+                format!("stop it, and start the member that has this address{}", subject.member.machine_suffix());
             Some((
                 description,
                 Advice { text, commands: vec![format!("{} && {}", own.launch.stop, expected_launch.start)] },
             ))
         }
-        _ => problem(description, "name endpoints of one cluster only with --endpoints"),
+        _ => problem(description, "pass only endpoints of one cluster to --endpoints"),
     }
 }
 
@@ -299,7 +302,7 @@ fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         format!("{} is the address of {expected}, but {} answers", subject.member.endpoint, subject.status.node);
     problem(
         description,
-        "give all members the same `ios.toml`, start each with its own --id, and name each endpoint once",
+        "give all members the same `ios.toml`, start each with its own --id, and list each endpoint once",
     )
 }
 
@@ -313,7 +316,7 @@ fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 /// Detects a deposed leader, or one of its followers, that has not learned of the new leader yet.
 fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let leader = leader_of(subject.all, subject.status.cluster?)?.status()?;
+    let leader = leader_of(subject.members, subject.status.cluster?)?.status()?;
     if subject.status.view >= leader.view || subject.status.leader == Some(leader.node) {
         return None;
     }
@@ -342,7 +345,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
         })
     };
     let mut missing = subject.missing_peers();
-    missing.retain(|node| !subject.all.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
+    missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
         let next =
@@ -354,7 +357,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
 // ---- Warnings.
 
 fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let other = subject.outvoted_by(|report| report.host.version.clone())?;
+    let other = subject.more_common_report(|report| report.host.version.clone())?;
     let description =
         format!("it runs {}, {} runs {}", subject.report.host.version, other.status.node, other.host.version);
     problem(
@@ -366,14 +369,14 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The median includes the clock of this machine, whose offset is 0.
     let mut offsets: Vec<i64> =
-        subject.all.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
+        subject.members.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
     offsets.push(0);
     offsets.sort_unstable();
     let offset = subject.member.clock_offset_ns - offsets[(offsets.len() - 1) / 2];
     let skew = Span(offset.unsigned_abs());
     let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
     let next = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";
-    (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.took.0).then(|| (description(), next.into()))
+    (skew.0 > CLOCK_SKEW_MAX.0 + subject.member.latency.0).then(|| (description(), next.into()))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let findings = all_findings(&members, &commit, quorum_loss);
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(findings.iter().map(|finding| to_json(finding, &members))))?,
-        Format::Simple => findings.iter().map(|finding| finding.sentence(&members)).try_for_each(line)?,
+        Format::Simple => findings.iter().map(|finding| finding.to_line(&members)).try_for_each(line)?,
         Format::Table | Format::Wide => {
             findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
             line(summary(&findings, &members, &commit))?;
@@ -70,7 +70,7 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
 
 fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, String>) -> String {
     let cluster_state = match (leader(members), commit) {
-        (Some(leader), Ok(took)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*took)),
+        (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*latency)),
         _ if statuses(members).next().is_none() => "none answers".to_owned(),
         _ => "nothing is committed".to_owned(),
     };

@@ -27,8 +27,8 @@ pub enum Exit {
     Unreachable = 6,
     /// The cluster answers, but has a problem.
     Unhealthy = 8,
-    /// A lock was not obtained, because others hold it.
-    NotObtained = 9,
+    /// A lock was not acquired, because others hold it.
+    LockNotAcquired = 9,
     /// A member stopped because its disk failed.
     Disk = 10,
     /// A member stopped because of a bug: a broken invariant or a panic.
@@ -80,7 +80,7 @@ impl CommandError {
     }
 
     /// The error for a member that had to stop.
-    pub fn fence(fault: &Fault) -> Self {
+    pub fn fenced(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,
             Fault::Divergence { .. } | Fault::State { .. } => Exit::Divergence,
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn refused_disk_and_wrong_config_have_different_exit_codes() {
-        let exit = |why| CommandError::fence(&Fault::Refused { by: NodeId(1), why }).exit;
+        let exit = |why| CommandError::fenced(&Fault::Refused { by: NodeId(1), why }).exit;
         assert_eq!(exit(LinkRefusal::Disk), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Incarnation), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Genesis), Exit::Usage);

@@ -47,7 +47,7 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
             lines.iter().filter_map(HealthLine::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
             data(text.as_bytes())
         }
-        Format::Simple => lines.iter().try_for_each(|one| line(one.sentence())),
+        Format::Simple => lines.iter().try_for_each(|one| line(one.to_line())),
     }?;
     Ok(if health.commit.is_err() {
         Exit::Unreachable
@@ -67,7 +67,7 @@ fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), Comma
         pause(CATCH_UP_POLL_INTERVAL);
         clock.now() < deadline
     };
-    health.await_members(&mut lines, wait, |member| member.ask_again(global));
+    health.wait_for_catch_up(&mut lines, wait, |member| member.ask_again(global));
     Ok((health, lines))
 }
 
@@ -92,7 +92,7 @@ impl ClusterHealth {
             let members = ask_all(global)?;
             // Waiting for a hung member may have used up the timeout.
             let left = deadline.since(clock.now());
-            let commit = commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
+            let commit = test_commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports predate the commit and may show an election that has just ended, so they are fetched
                 // again.
@@ -107,7 +107,7 @@ impl ClusterHealth {
 
     /// Waits until each healthy member has applied everything that the leader had committed, because an operator may
     /// stop another member next. `wait` pauses, and returns false after the timeout.
-    fn await_members(
+    fn wait_for_catch_up(
         &self,
         lines: &mut [HealthLine],
         mut wait: impl FnMut() -> bool,
@@ -140,13 +140,13 @@ impl ClusterHealth {
         let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
             name: member.name(),
             address: Some(member.endpoint.clone()),
-            took: member.answer.is_ok().then_some(member.took),
+            latency: member.answer.is_ok().then_some(member.latency),
             problem: problem(position),
         });
         let cluster = HealthLine {
             name: "cluster".to_owned(),
             address: None,
-            took: self.commit.as_ref().ok().copied(),
+            latency: self.commit.as_ref().ok().copied(),
             problem: self.commit.as_ref().err().cloned(),
         };
         members.chain([cluster]).collect()
@@ -161,7 +161,7 @@ fn pause(time: Duration) {
 
 /// Opens and closes a session at the leader. Neither step changes any data, but both are committed like writes, so a
 /// quorum must store them durably. Returns the duration of the first commit.
-fn commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
+fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster)) = found else {
         let all = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
@@ -177,11 +177,11 @@ fn commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let started = clock.now();
     match ask_member(cluster, address, &ClientRequest::new(0, Body::Register), timeout) {
         Ok(ClientResponse::Registered { session, .. }) => {
-            let took = clock.now().since(started);
+            let latency = clock.now().since(started);
             // An error does not matter: the session expires.
             let close = ClientRequest::new(0, Body::Close { session });
             let _ = ask_member(cluster, address, &close, timeout.min(Span::secs(1)));
-            Ok(took)
+            Ok(latency)
         }
         Ok(ClientResponse::Refused { refusal, .. }) => Err(failed(format!("refuses: {refusal}"))),
         Ok(_) => Err(failed("sent an unexpected answer".to_owned())),
@@ -193,7 +193,7 @@ fn commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
 struct HealthLine {
     name: String,
     address: Option<String>,
-    took: Option<Span>,
+    latency: Option<Span>,
     problem: Option<String>,
 }
 
@@ -203,9 +203,9 @@ impl HealthLine {
     }
 
     fn row(&self) -> Vec<String> {
-        let or = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
-        let took = self.took.map(format_span);
-        vec![self.name.clone(), or(self.address.clone()), self.health().to_owned(), or(took)]
+        let or_dash = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
+        let latency = self.latency.map(format_span);
+        vec![self.name.clone(), or_dash(self.address.clone()), self.health().to_owned(), or_dash(latency)]
     }
 
     /// The problem, to be printed below the table.
@@ -213,11 +213,11 @@ impl HealthLine {
         self.problem.as_ref().map(|problem| format!("{}: {problem}", self.name))
     }
 
-    fn sentence(&self) -> String {
+    fn to_line(&self) -> String {
         let address = self.address.iter().map(|at| format!(" {at}")).collect::<String>();
-        let took = self.took.iter().map(|took| format!(" took={}", format_span(*took))).collect::<String>();
+        let latency = self.latency.iter().map(|latency| format!(" took={}", format_span(*latency))).collect::<String>();
         let problem = self.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
-        format!("{}{address} {}{took}{problem}", self.name, self.health())
+        format!("{}{address} {}{latency}{problem}", self.name, self.health())
     }
 
     fn to_json(&self) -> Value {
@@ -225,7 +225,7 @@ impl HealthLine {
             "who": self.name,
             "address": self.address,
             "healthy": self.problem.is_none(),
-            "took_ns": self.took.map(|took| took.0),
+            "took_ns": self.latency.map(|latency| latency.0),
             "why_not": self.problem,
         })
     }
@@ -238,10 +238,10 @@ mod tests {
     use iosdb_core::Index;
 
     #[test]
-    fn each_line_names_a_member_and_why_it_is_unhealthy() {
+    fn each_line_shows_a_member_and_why_it_is_unhealthy() {
         let members = vec![member(0, |_| ()), silent(1)];
         let health = ClusterHealth { members, commit: Ok(Span::micros(1200)) };
-        let lines: Vec<String> = health.lines().iter().map(HealthLine::sentence).collect();
+        let lines: Vec<String> = health.lines().iter().map(HealthLine::to_line).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
         assert!(
             lines[1].starts_with("n1 127.0.0.1:8081 unhealthy: it runs, but does not answer from here"),
@@ -256,7 +256,7 @@ mod tests {
         let health = ClusterHealth { members: vec![member(0, |_| ()), at(3)], commit: Ok(Span::millis(1)) };
         let problem = |answers: Vec<PolledMember>| {
             let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
-            health.await_members(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
+            health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
             lines.into_iter().find_map(|line| line.problem)
         };
         assert_eq!(problem(vec![at(9), at(10)]), None);
@@ -266,13 +266,13 @@ mod tests {
 
     #[test]
     fn without_a_leader_nothing_is_committed() {
-        let why = commit(&[silent(0), member(1, |_| ())], Span::secs(1)).unwrap_err();
+        let why = test_commit(&[silent(0), member(1, |_| ())], Span::secs(1)).unwrap_err();
         assert_eq!(why, "nothing is committed: there is no leader, and 1 of 2 members answer");
     }
 
     #[test]
     fn unreachable_cluster_has_unknown_state() {
-        let why = commit(&[silent(0), silent(1)], Span::secs(1)).unwrap_err();
+        let why = test_commit(&[silent(0), silent(1)], Span::secs(1)).unwrap_err();
         assert_eq!(why, "no member answers from here, so the state of the cluster is unknown");
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Digest, FileId, Index, JournalOptions, ReadDisk,
     journal::{
-        Extent, Fact, Identity, Journal, JournalError, Recovered, Unsealed, contents, damaged_slots, identity_of,
+        Extent, Fact, Identity, Journal, JournalError, Recovered, UnsealedDisk, contents, damaged_slots, identity_of,
     },
 };
 use iosdb_server::{Directory, ServerError};
@@ -68,7 +68,7 @@ struct FileSummary {
     /// The number of readable records.
     records: usize,
     /// The number of corrupt records whose index is still known from their slot in the id table.
-    corrupt: usize,
+    corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,
 }
@@ -78,8 +78,8 @@ impl DataDirectory {
         let mut opened =
             Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
         let disk_error = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
-        let mut directory = Unsealed::new(&mut opened);
-        let listed = directory.files().map_err(|error| disk_error(JournalError::Listing(error)))?;
+        let mut directory = UnsealedDisk::new(&mut opened);
+        let listed = directory.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
         let (mut identity_damage, mut identity) = (Vec::new(), None);
         for (id, bytes) in listed {
@@ -200,24 +200,24 @@ impl FileSummary {
             _ => None,
         };
         let records: BTreeSet<(Index, Digest)> = facts.iter().filter_map(record_id).collect();
-        let corrupt = facts.iter().filter(|extent| match extent.fact {
+        let corrupt_records = facts.iter().filter(|extent| match extent.fact {
             Fact::Slot { index, digest, .. } => digest != Digest(0) && !records.contains(&(index, digest)),
             _ => false,
         });
         let indexes = records.first().zip(records.last()).map(|(first, last)| (first.0, last.0));
-        Self { id, bytes, records: records.len(), corrupt: corrupt.count(), indexes }
+        Self { id, bytes, records: records.len(), corrupt_records: corrupt_records.count(), indexes }
     }
 
     fn row(&self) -> Vec<String> {
-        let (records, corrupt, indexes) = match self.id {
+        let (records, corrupt_records, indexes) = match self.id {
             FileId::Segment(_) => (
                 self.records.to_string(),
-                self.corrupt.to_string(),
+                self.corrupt_records.to_string(),
                 self.indexes.map_or("-".to_owned(), |(first, last)| format!("{first}..={last}")),
             ),
             FileId::Identity | FileId::Snapshot(_) => ("-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
-        vec![self.id.to_string(), self.bytes.to_string(), records, corrupt, indexes]
+        vec![self.id.to_string(), self.bytes.to_string(), records, corrupt_records, indexes]
     }
 
     fn to_json(&self) -> Value {
@@ -225,7 +225,7 @@ impl FileSummary {
             "file": self.id.to_string(),
             "bytes": self.bytes,
             "records": self.records,
-            "corrupt": self.corrupt,
+            "corrupt": self.corrupt_records,
             "first": self.indexes.map(|(first, _)| first.0),
             "last": self.indexes.map(|(_, last)| last.0),
         })

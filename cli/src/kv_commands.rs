@@ -22,7 +22,7 @@ use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, service::Access};
 use iosdb_store as store;
 use iosdb_store::{
-    Attach, BadRequest, Brief, Keys, Limits, Metadata, Operation, OperationReply, Pair, Part, Put, Range, Reply,
+    BadRequest, BriefReply, Keys, Limits, Metadata, Operation, OperationReply, Pair, Part, Put, PutLease, Range, Reply,
     Transaction, check, encode, files::export::insert_bytes,
 };
 use serde_json::{Map, Value, json};
@@ -40,8 +40,8 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     let mut connection = Connection::open(global)?;
     let result = match command {
         KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
-        KvCommand::Ls(List { prefix, beginning, selection }) => {
-            let prefix = prefix.required(beginning.as_ref())?;
+        KvCommand::Ls(List { prefix, prefix_argument, selection }) => {
+            let prefix = prefix.required(prefix_argument.as_ref())?;
             lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
         KvCommand::Get { .. } => get(&mut connection, global, command),
@@ -58,8 +58,8 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         KvCommand::Import { file, replace, .. } => dump::import(&mut connection, global, file.as_deref(), *replace),
         KvCommand::Txn { text } => transactions::run(&mut connection, global, text),
         KvCommand::Lease(command) => leases::run(&mut connection, global, command),
-        KvCommand::Count { prefix, beginning, at } => match prefix.required(beginning.as_ref())? {
-            b"" if at.is_none() && beginning.is_none() => run_single(&mut connection, global, command, &value),
+        KvCommand::Count { prefix, prefix_argument, at } => match prefix.required(prefix_argument.as_ref())? {
+            b"" if at.is_none() && prefix_argument.is_none() => run_single(&mut connection, global, command, &value),
             prefix => lists::count(&mut connection, global, prefix, *at),
         },
         KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
@@ -88,12 +88,12 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
     let (first, mut after_prefix) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
     let keys = match (prefix.of(key.as_ref())?, end) {
         (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
-        _ if *count_only => return usage("--count-only belongs to --prefix; see also: ios count, ios exists KEY"),
+        _ if *count_only => return usage("--count-only requires --prefix; see also: ios count, ios exists KEY"),
         (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut after_prefix),
         (None, Some(end)) => Keys::Between(first, end.as_bytes()),
         (None, None) if *from_key => Keys::From(first),
         (None, None) if selection.limit.is_some() || selection.keys_only => {
-            return usage("--limit and --keys-only belong to: ios get --prefix PREFIX");
+            return usage("--limit and --keys-only need a range, such as: ios get --prefix PREFIX");
         }
         (None, None) => return run_single(connection, global, command, &[]),
     };
@@ -108,7 +108,7 @@ fn run_single(
     value: &[u8],
 ) -> Result<Exit, CommandError> {
     let request = request(command, value).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let access = check(&request).expect("it was encoded here");
+    let access = check(&request).expect("the request was just encoded");
     let answer = connection.ask(access, request)?;
     let form = match command {
         KvCommand::Get { raw: true, .. } => OutputForm::Raw,
@@ -132,7 +132,7 @@ fn put_with_ttl(
 ) -> Result<Exit, CommandError> {
     let (mut put, granted) = (put.clone(), leases::grant(connection, ttl)?);
     if let KvCommand::Put { lease, .. } = &mut put {
-        *lease = Some(Attach::To(granted));
+        *lease = Some(PutLease::To(granted));
     }
     let result = run_single(connection, global, &put, value);
     if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
@@ -160,7 +160,7 @@ fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
 
 /// Reads a file, or standard input for `-`. Fails if the content exceeds the size limit of a value.
 fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
-    let limit = Limits::default().value;
+    let limit = Limits::default().value_bytes_max;
     let mut value = Vec::new();
     let input: io::Result<Box<dyn Read>> = match file.to_str() {
         Some("-") => Ok(Box::new(io::stdin())),
@@ -184,11 +184,11 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
             Operation::Range(Range { at: Revision(selection.at.unwrap_or(0)), ..single_key(key) })
         }
         KvCommand::Put { key, sequential: true, lease, .. } => {
-            let lease = if let Some(Attach::To(lease)) = lease { *lease } else { LeaseId::NONE };
+            let lease = if let Some(PutLease::To(lease)) = lease { *lease } else { LeaseId::NONE };
             Operation::PutSequential { prefix: key.as_bytes(), value, lease }
         }
         KvCommand::Put { key, lease, .. } => {
-            let lease = lease.unwrap_or(Attach::To(LeaseId::NONE));
+            let lease = lease.unwrap_or(PutLease::To(LeaseId::NONE));
             Operation::Put(Put { key: key.as_bytes(), value: Some(value), lease, previous: false })
         }
         KvCommand::Delete(Delete { key: Some(key), .. }) => Operation::delete(key.as_bytes()),
@@ -215,7 +215,7 @@ enum OutputForm {
     Format(Format),
 }
 
-struct Printed {
+struct CommandOutput {
     text: Vec<u8>,
     notice: Option<String>,
     exit: Exit,
@@ -231,7 +231,7 @@ enum KeyResult<'a> {
     /// The sum after an increment.
     Number(i64),
     /// The name of the key that a sequential put has created.
-    Named(&'a [u8]),
+    CreatedKey(&'a [u8]),
     /// Success without a value.
     Done,
     Swapped,
@@ -239,10 +239,10 @@ enum KeyResult<'a> {
     NotSwapped(Option<Metadata>),
 }
 
-fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Printed, CommandError> {
+fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<CommandOutput, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
     let found = key_result(command, &outcome)
-        .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"))?;
+        .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not match the command"))?;
     let (exit, notice) = exit_and_notice(command, &found);
     let text = match (form, &found) {
         (OutputForm::Raw, KeyResult::Value(Some(pair))) => pair.value.to_vec(),
@@ -255,7 +255,7 @@ fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Print
         }
         (OutputForm::Format(Format::Table | Format::Wide), found) => table(command, found),
     };
-    Ok(Printed { text, notice, exit })
+    Ok(CommandOutput { text, notice, exit })
 }
 
 fn key_result<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<KeyResult<'a>> {
@@ -265,12 +265,12 @@ fn key_result<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<K
         (KvCommand::Exists { .. }, OperationReply::Found(found)) => KeyResult::Exists(metadata(found)),
         (KvCommand::Count { .. }, OperationReply::Found(found)) => KeyResult::Count(found.count),
         (KvCommand::Put { .. }, OperationReply::Written { .. }) => KeyResult::Written,
-        (KvCommand::Put { .. }, OperationReply::Named(key)) => KeyResult::Named(key),
+        (KvCommand::Put { .. }, OperationReply::CreatedKey(key)) => KeyResult::CreatedKey(key),
         (KvCommand::Incr { .. }, OperationReply::Number(number)) => KeyResult::Number(*number),
         (KvCommand::Compact { .. }, OperationReply::Done) => KeyResult::Done,
         (KvCommand::Delete(_), OperationReply::Deleted(found)) => KeyResult::Deleted(found.count > 0),
-        (KvCommand::Cas { .. }, OperationReply::Branch { held: true, .. }) => KeyResult::Swapped,
-        (KvCommand::Cas { .. }, OperationReply::Branch { held: false, outcomes }) => match &outcomes[..] {
+        (KvCommand::Cas { .. }, OperationReply::Branch { succeeded: true, .. }) => KeyResult::Swapped,
+        (KvCommand::Cas { .. }, OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
             [OperationReply::Found(found)] => KeyResult::NotSwapped(metadata(found)),
             _ => return None,
         },
@@ -296,9 +296,9 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
         // A brief reply has no results, so only a notice is printed. The exit code reports the outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
-                Brief::Done { held: true } => Exit::Ok,
-                Brief::Done { held: false } => Exit::False,
-                Brief::Refused => Exit::NotDone,
+                BriefReply::Done { succeeded: true } => Exit::Ok,
+                BriefReply::Done { succeeded: false } => Exit::False,
+                BriefReply::Refused => Exit::NotDone,
             };
             Err(CommandError::new(exit, brief.to_string()))
         }
@@ -308,7 +308,7 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
 
 /// Whether a retried request was executed, but its results were too large for the session's reply cache.
 fn has_lost_results(reply: &[u8]) -> bool {
-    matches!(Reply::decode(reply), Ok(Reply::Brief(Brief::Done { .. })))
+    matches!(Reply::decode(reply), Ok(Reply::Brief(BriefReply::Done { .. })))
 }
 
 /// Repeats an idempotent request until a reply includes the results. Also returns whether the results of an earlier
@@ -346,7 +346,7 @@ fn exit_and_notice(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<
 fn simple_output(found: &KeyResult<'_>) -> Vec<u8> {
     match found {
         KeyResult::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
-        KeyResult::Named(key) => [key, &b"\n"[..]].concat(),
+        KeyResult::CreatedKey(key) => [key, &b"\n"[..]].concat(),
         other => format!("{}\n", result_text(other)).into_bytes(),
     }
 }
@@ -355,7 +355,7 @@ fn result_text(found: &KeyResult<'_>) -> String {
     match found {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
-        KeyResult::Named(key) => text(key),
+        KeyResult::CreatedKey(key) => text(key),
         KeyResult::Exists(metadata) => metadata.is_some().to_string(),
         KeyResult::Count(count) => count.to_string(),
         KeyResult::Swapped => "true".to_owned(),
@@ -404,7 +404,7 @@ fn json(command: &KvCommand, found: &KeyResult<'_>, revision: Revision) -> Value
         }
         KeyResult::Written => insert("modified", revision.0.into()),
         KeyResult::Number(number) => insert("value", (*number).into()),
-        KeyResult::Named(key) => insert_bytes(&mut object, "created_key", key),
+        KeyResult::CreatedKey(key) => insert_bytes(&mut object, "created_key", key),
         KeyResult::Done => {}
         KeyResult::Deleted(found) => insert("found", (*found).into()),
         KeyResult::Exists(metadata) => {

@@ -73,7 +73,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandErro
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
     let Some(command) = command else { return repl::run(&global) };
-    if global.read.is_some() && !command.reads() {
+    if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(
             Exit::Usage,
             "--read applies only to commands that read, such as: ios get KEY --read stale",

@@ -9,7 +9,7 @@ use crate::{
     output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
-use iosdb_client::{ChangeError, Changed, Operator, driver::ask_status};
+use iosdb_client::{ChangeError, EditOutcome, Operator, driver::ask_status};
 use iosdb_core::{
     Addresses, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
 };
@@ -17,34 +17,35 @@ use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum MemberCommand {
-    /// List the members, each with the disk that votes for it, and the disks that wait for a vote
+    /// List the members with their disks: the voters, and the learners that wait to become voters
     #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
     Ls,
     /// Make new disks members of the cluster
     ///
-    /// Each has joined before, with `ios serve --id ID --join HOST:PORT`.
+    /// Each disk must have joined first, with `ios serve --id ID --join HOST:PORT`.
     #[command(before_help = "Example:\n  ios member add 3 4")]
     Add {
         #[command(flatten)]
         members: Members,
-        /// Add them even if the cluster then stops when one of them fails, as a cluster of two does, or if their
-        /// addresses do not work from this machine
+        /// Add the members even if the failure of one of them would stop the cluster, as in a cluster of two, or if
+        /// their addresses do not work from this machine
         #[arg(long)]
         force: bool,
     },
-    /// Remove members. Those that run stop by themselves, and a leader hands over first
+    /// Remove members. A removed member stops automatically. A leader transfers its leadership first
     #[command(before_help = "Example:\n  ios member remove 0 1", visible_alias = "rm")]
     Remove(Members),
     /// Give the vote of a lost disk to the new one that has joined in its place
     ///
-    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. With `--replace`, that command does this, too.
+    /// The new disk joins with `ios serve --id ID --join HOST:PORT`. Adding `--replace` there makes this step
+    /// unnecessary.
     #[command(before_help = "Example:\n  ios member replace 2")]
     Replace {
         /// Id of the member
         #[arg(value_name = "ID", value_parser = node)]
         id: NodeId,
     },
-    /// Tell members and clients that a member has other addresses
+    /// Tell members and clients that a member has new addresses
     ///
     /// The member itself listens where its own configuration file says: change that, too, and restart it.
     #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
@@ -56,7 +57,7 @@ pub struct Members {
     /// Ids of the members
     #[arg(required = true, value_name = "ID", value_parser = node)]
     ids: Vec<NodeId>,
-    /// The quorum system from then on. Needed if the present one has weights, a grid or explicit sets
+    /// The new quorum system. Required if the current one has weights, a grid or explicit sets
     #[arg(long, value_name = "SYSTEM")]
     quorum: Option<QuorumSpec>,
 }
@@ -99,7 +100,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
                 notice(format_args!("warning: {why}"));
                 Ok(())
             }
-            checked => checked.map_err(|why| format!("{why}. If the address is right all the same, add --force")),
+            checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
         })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &changed.after;
@@ -127,17 +128,21 @@ impl Members {
 }
 
 /// One line of output for each member that `edit` affects.
-pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String> {
+pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
     let affected = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
         (None, None) => format!("{id} is not a member"),
-        (None, Some(new)) => format!("{id} is a member now, with disk {}", short(new.nonce)),
+        (None, Some(new)) => format!("{id} is a member now, with disk {}", short_nonce(new.nonce)),
         (Some(_), None) if before.leader == Some(id) => {
             format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
         }
         (Some(_), None) => format!("{id} is removed; it stops, and its directory may be deleted"),
         (Some(old), Some(new)) if old.nonce != new.nonce => {
-            format!("{id}: disk {} replaces disk {}, which may be destroyed", short(new.nonce), short(old.nonce))
+            format!(
+                "{id}: disk {} replaces disk {}, which may be destroyed",
+                short_nonce(new.nonce),
+                short_nonce(old.nonce)
+            )
         }
         (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
         (Some(_), Some(RosterDisk { addresses, .. })) => {
@@ -148,7 +153,7 @@ pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String>
 }
 
 /// The first digits of a disk's nonce, which are enough to tell the disks of a cluster apart.
-pub fn short(disk: DiskNonce) -> String {
+pub fn short_nonce(disk: DiskNonce) -> String {
     disk.to_string()[..8].to_owned()
 }
 
@@ -207,7 +212,7 @@ impl Row<'_> {
         let optional =
             [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
         let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        [self.id.to_string(), short(*nonce), self.role.to_owned()].into_iter().chain(optional).collect()
+        [self.id.to_string(), short_nonce(*nonce), self.role.to_owned()].into_iter().chain(optional).collect()
     }
 
     fn json(&self) -> serde_json::Value {

@@ -31,9 +31,9 @@ pub struct PolledMember {
     /// The member's report, or the reason why there is none.
     pub answer: Result<Report, String>,
     /// Duration of the request.
-    pub took: Span,
+    pub latency: Span,
     /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
-    /// `took`.
+    /// `latency`.
     pub clock_offset_ns: i64,
     /// Whether a process accepted the connection, even if it did not answer as a member.
     pub is_connected: bool,
@@ -46,7 +46,7 @@ pub struct StartInfo {
     /// The description that the member sent when it started.
     pub launch: Launch,
     /// Whether it was started on this machine.
-    pub is_here: bool,
+    pub is_local: bool,
     /// Whether its data directory is on this machine and is missing or empty.
     pub is_blank: bool,
 }
@@ -55,17 +55,19 @@ impl StartInfo {
     fn of(launch: &Launch, endpoint: &str) -> Self {
         // Two machines can have the same host name, so this also tries to bind the address, which works only if it is
         // local.
-        let is_local = names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_here = is_local && launch.machine == machine();
-        let is_blank = is_here && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
-        Self { launch: launch.clone(), is_here, is_blank }
+        let has_local_address =
+            names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+        let is_local = has_local_address && launch.machine == machine();
+        let is_blank = is_local && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
+        Self { launch: launch.clone(), is_local, is_blank }
     }
 
     /// The command that starts the member from this shell. For root, the command switches to the owner of the data
     /// directory, because root must not run a member in another user's directory.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
-        let owner = (self.is_here && !is_service(start)).then(|| Owner::other_than_root(Path::new(data))).flatten();
+        let owner =
+            (self.is_local && !is_service(start)).then(|| Owner::to_preserve_as_root(Path::new(data))).flatten();
         owner.map_or_else(|| start.clone(), |owner| as_user(owner, start))
     }
 }
@@ -134,7 +136,7 @@ fn ask_each(endpoints: Vec<String>, timeout: Span) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
         let threads: Vec<_> =
             endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, timeout))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("polling a member does not panic")).collect()
     })
 }
 
@@ -150,11 +152,11 @@ impl PolledMember {
             Ok(_) => Err("unexpected answer".to_owned()),
             Err(error) => Err(without_errno(&error.into())),
         };
-        let took = clock.now().since(started);
-        let midpoint_ns = started_ns + took.0 / 2;
+        let latency = clock.now().since(started);
+        let midpoint_ns = started_ns + latency.0 / 2;
         let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, node, answer, took, clock_offset_ns, is_connected, start: None }
+        Self { endpoint, node, answer, latency, clock_offset_ns, is_connected, start: None }
     }
 
     /// Whether the endpoint answers, but is not a client port.
@@ -168,8 +170,8 @@ impl PolledMember {
     }
 
     /// The text " on its machine, NAME", to be appended to advice. Empty if the member runs on this machine.
-    pub fn on_machine(&self) -> String {
-        let elsewhere = self.start.as_ref().filter(|start| !start.is_here);
+    pub fn machine_suffix(&self) -> String {
+        let elsewhere = self.start.as_ref().filter(|start| !start.is_local);
         elsewhere.map(|start| format!(" on its machine, {}", start.launch.machine)).unwrap_or_default()
     }
 

@@ -1,8 +1,8 @@
 //! Non-blocking standard output and standard error, for `ios serve` and `ios dev`.
 //!
 //! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not wait for it.
-//! So other threads only append to a buffer of at most [`BUFFER_MAX`] bytes, and one thread for each stream writes it
-//! out. Lines that do not fit are dropped, and their number is logged once there is room again.
+//! So other threads only append to a buffer of at most [`BUFFER_BYTES_MAX`] bytes, and one thread per stream writes
+//! it out. Lines that do not fit are dropped, and their number is logged once there is room again.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-const BUFFER_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// How long the process waits for its last lines to be written before it exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Retry delay if another process has made the descriptor non-blocking.
@@ -29,14 +29,14 @@ pub struct Stream {
 
 #[derive(Debug, Default)]
 struct Buffer {
-    waiting: Vec<u8>,
+    pending: Vec<u8>,
     dropped: u64,
     is_writing: bool,
 }
 
 impl Buffer {
     fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.dropped == 0 && !self.is_writing
+        self.pending.is_empty() && self.dropped == 0 && !self.is_writing
     }
 }
 
@@ -75,8 +75,8 @@ impl Stream {
     /// Appends whole lines, or drops them if the buffer is full.
     pub fn push(&self, lines: &[u8]) {
         let mut state = self.lock();
-        if state.waiting.len() + lines.len() <= BUFFER_MAX {
-            state.waiting.extend_from_slice(lines);
+        if state.pending.len() + lines.len() <= BUFFER_BYTES_MAX {
+            state.pending.extend_from_slice(lines);
         } else {
             state.dropped += 1;
         }
@@ -89,9 +89,9 @@ impl Stream {
         loop {
             state = self.changed.wait_while(state, |state| state.is_idle()).unwrap_or_else(PoisonError::into_inner);
             state.is_writing = true;
-            let (waiting, dropped) = (std::mem::take(&mut state.waiting), std::mem::take(&mut state.dropped));
+            let (pending, dropped) = (std::mem::take(&mut state.pending), std::mem::take(&mut state.dropped));
             drop(state);
-            write(&waiting);
+            write(&pending);
             if dropped > 0 {
                 tracing::warn!(dropped, "lines of this log are missing here: they were not read in time");
             }

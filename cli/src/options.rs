@@ -10,14 +10,14 @@ use iosdb_store::{TTL_MAX, TTL_MIN};
 use std::{ffi::OsString, path::PathBuf};
 
 /// The heading of the global options in each command's help. It makes the command's own options appear first.
-pub const GLOBAL: &str = "Global options";
+pub const GLOBAL_HEADING: &str = "Global options";
 
 /// The names of all environment variables of Ios begin with this.
-pub const PREFIX: &str = "IOS_";
+pub const ENV_PREFIX: &str = "IOS_";
 
 /// Options that every command accepts.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = GLOBAL)]
+#[command(next_help_heading = GLOBAL_HEADING)]
 pub struct Global {
     /// Read the cluster's members and settings from this file. Without it, commands connect to the members on the
     /// default ports of this machine. On the command line, it overrides IOS_ENDPOINTS
@@ -49,7 +49,7 @@ pub struct Global {
 
 impl Global {
     /// The environment variables that tell a user's command which cluster to use. An option can override the cluster
-    /// named in the environment, and an `ios` call inside the command must then use the same cluster as this process.
+    /// set in the environment, and an `ios` call inside the command must then use the same cluster as this process.
     /// An empty variable counts as unset.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
@@ -60,10 +60,10 @@ impl Global {
     }
 }
 
-/// Names of all non-empty environment variables that begin with [`PREFIX`].
+/// Names of all non-empty environment variables that begin with [`ENV_PREFIX`].
 pub fn variables() -> Vec<String> {
     let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
-    set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(PREFIX)).collect()
+    set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
 }
 
 /// Treats an empty environment variable as unset: a script that forwards an unset variable often makes it empty.
@@ -110,10 +110,10 @@ pub struct Serve {
     /// Give the vote of the lost disk to this one as soon as it is up to date
     #[arg(long, requires = "join")]
     pub replace: bool,
-    /// Listen for other members on this address. They still connect to the one in the configuration
+    /// Listen for other members on this address. They still connect to the address in the configuration
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = address)]
     pub listen_peer: Option<String>,
-    /// Listen for clients on this address. They still learn the one in the configuration
+    /// Listen for clients on this address. The address in the configuration is still the advertised one
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_CLIENT", value_parser = address)]
     pub listen_client: Option<String>,
     /// Also serve all clients on this address, as on the client address
@@ -174,7 +174,7 @@ pub fn ttl(text: &str) -> Result<Span, String> {
 }
 
 /// Parses an option that counts whole units of time, such as `--seconds`. It also accepts a duration with a unit.
-pub fn count_of<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
+pub fn whole_units<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
     let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let span = span.map_err(|error| error.to_string())?;
     let count = u32::try_from(span.0 / unit.0).ok().filter(|count| (MIN..=MAX).contains(count));
@@ -183,7 +183,7 @@ pub fn count_of<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Resul
 }
 
 pub fn seconds<const MAX: u32>(text: &str) -> Result<u32, String> {
-    count_of::<1, MAX>(Span::secs(1), text)
+    whole_units::<1, MAX>(Span::secs(1), text)
 }
 
 /// Parses a size, such as `4096` or `4KiB`.

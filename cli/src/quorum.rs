@@ -48,7 +48,7 @@ struct Phase {
     /// Sizes of the smallest and the largest minimal quorum.
     sizes: (usize, usize),
     /// How many members can fail while a quorum remains, in the worst case and in the best case.
-    survives: (usize, usize),
+    tolerated_failures: (usize, usize),
 }
 
 impl QuorumReport {
@@ -70,7 +70,8 @@ impl QuorumReport {
         let rows = self.phases.each_ref().map(|phase| {
             let (smallest, largest) = phase.sizes;
             let members = if smallest == largest { smallest.to_string() } else { format!("{smallest} to {largest}") };
-            let [quorums, worst, best] = [phase.quorums, phase.survives.0, phase.survives.1].map(|n| n.to_string());
+            let [quorums, worst, best] =
+                [phase.quorums, phase.tolerated_failures.0, phase.tolerated_failures.1].map(|n| n.to_string());
             vec![phase.name.to_owned(), quorums, members, worst, best]
         });
         let load: Vec<Vec<String>> =
@@ -80,7 +81,7 @@ impl QuorumReport {
 
     fn to_lines(&self) -> Vec<String> {
         let phase = |phase: &Phase| {
-            let Phase { name, quorums, sizes: (smallest, largest), survives: (worst, best) } = phase;
+            let Phase { name, quorums, sizes: (smallest, largest), tolerated_failures: (worst, best) } = phase;
             format!(
                 "{name} quorums={quorums} smallest={smallest} largest={largest} survives_at_worst={worst} \
                  survives_at_best={best}"
@@ -96,8 +97,8 @@ impl QuorumReport {
                 "quorums": phase.quorums,
                 "smallest": phase.sizes.0,
                 "largest": phase.sizes.1,
-                "survives_at_worst": phase.survives.0,
-                "survives_at_best": phase.survives.1,
+                "survives_at_worst": phase.tolerated_failures.0,
+                "survives_at_best": phase.tolerated_failures.1,
             })
         };
         let load = self.load.iter().map(|(node, load)| json!({ "node": node.0, "load_per_mille": load }));
@@ -118,8 +119,8 @@ impl Phase {
         let fatal_failures = members.subsets().filter(|failed| !is_quorum(members.difference(*failed)));
         let fewest_fatal =
             fatal_failures.map(|failed| failed.len()).min().expect("no quorum is left when all members have failed");
-        let survives = (fewest_fatal - 1, members.len() - min_size);
-        Self { name, quorums: minimal.len(), sizes: (min_size, max_size), survives }
+        let tolerated_failures = (fewest_fatal - 1, members.len() - min_size);
+        Self { name, quorums: minimal.len(), sizes: (min_size, max_size), tolerated_failures }
     }
 }
 

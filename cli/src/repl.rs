@@ -29,9 +29,9 @@ use std::{
 };
 
 const PROMPT: &str = "Enter command: ";
-const HISTORY: &str = ".ios_history";
+const HISTORY_FILE_NAME: &str = ".ios_history";
 /// The maximum length of a piped line, in bytes. This is more than a request can hold.
-const LINE_MAX: u64 = 8 << 20;
+const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
@@ -143,7 +143,7 @@ fn help() -> String {
     let mut text: String = VERBS.iter().map(describe).collect();
     text += "    a; b; c: several commands as one atomic request\n    \
              if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
-             \"two words\": quotes make one word of anything\n\
+             \"two words\": quoted text is one argument\n\
              Every command of ios works too, with its options, on a line of its own. Ctrl-C ends it:\n";
     let root = Arguments::command();
     let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);
@@ -154,7 +154,7 @@ fn help() -> String {
 
 fn describe(verb: &Verb) -> String {
     let space = if verb.arguments.is_empty() { "" } else { " " };
-    format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.meaning)
+    format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.description)
 }
 
 /// Runs every line of piped input, and continues after a line fails.
@@ -163,10 +163,10 @@ fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let (mut worst, mut failures, mut first_failed) = (Exit::Ok, 0, 0);
     for number in 1.. {
         let mut input_line = Vec::new();
-        let read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut input_line);
+        let read = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut input_line);
         let length = read.map_err(|error| CommandError::system("read standard input", error))?;
-        if length as u64 == LINE_MAX {
-            return Err(CommandError::new(Exit::Usage, format!("line {number} is longer than {LINE_MAX} bytes")));
+        if length as u64 == LINE_BYTES_MAX {
+            return Err(CommandError::new(Exit::Usage, format!("line {number} is longer than {LINE_BYTES_MAX} bytes")));
         }
         let outcome = match String::from_utf8(input_line) {
             _ if length == 0 => LineOutcome::End,
@@ -227,5 +227,5 @@ fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandErr
 }
 
 fn history_file() -> Option<PathBuf> {
-    std::env::home_dir().map(|home| home.join(HISTORY))
+    std::env::home_dir().map(|home| home.join(HISTORY_FILE_NAME))
 }

@@ -49,7 +49,7 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
 /// files.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
-        notice(format_args!("the files in {} belong to {owner}, like the directory around them", data.display()));
+        notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
     }
     Ok(())
 }
@@ -60,7 +60,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let id = member_id(&file, &serve.member, global)?;
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
-    file.listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
+    file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
     // Signal handlers are installed before startup, which can be slow. Without them, a member that is PID 1 of a
     // container would ignore signals until it has started.
@@ -107,14 +107,14 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     stopper.set(server.stopper()).expect("there is one server");
     spawn_thread("free memory", allocator::return_free_memory)?;
     if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
-        spawn_thread("new disk", move || disk.get_vote())?;
+        spawn_thread("new disk", move || disk.become_voter())?;
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
-    exit_of(end, &file, &command)
+    exit_code_of(end, &file, &command)
 }
 
 /// The exit code of a member that has ended, or its error with a suggested command.
-fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
+fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
         End::Fenced(fault @ Fault::Removed { .. }) => {
@@ -122,11 +122,11 @@ fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<E
             Ok(Exit::Ok)
         }
         End::Fenced(fault) => {
-            let mut error = CommandError::fence(&fault);
+            let mut error = CommandError::fenced(&fault);
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.text().map(|text| format!(": {text}")));
             }
-            error.message.extend(new_disk::advice::after_fence(&fault, file, command));
+            error.message.extend(new_disk::advice::for_fault(&fault, file, command));
             Err(error)
         }
         End::Poll(error) => Err(CommandError::system("wait for events", error)),
@@ -174,7 +174,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice = new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
+    let advice = new_disk::advice::for_start_error(&error, file, command).or_else(|| ownership_advice(&error, command));
     let mut error = CommandError::server(error);
     if is_unformatted && command.config.is_none() {
         error.message += ", and without --config its cluster has one member";
@@ -192,14 +192,14 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
     match error {
         ServerError::Directory(DirectoryError::OtherOwner { owner, .. }) => Some(format!(
             "\nIf systemd runs this member, use its service, such as:\n  systemctl restart ios\nOtherwise run it as \
-             {owner}:\n  {}\nOnly if root is to run it from now on:\n  {chown_command}",
+             {owner}:\n  {}\nOnly if root should run it from now on:\n  {chown_command}",
             as_user(*owner, &own_command())
         )),
         ServerError::Directory(DirectoryError::Unusable { error, .. })
             if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
         {
             Some(format!(
-                "\nIf this user is to run the member, give it the data directory, as root:\n  {chown_command}"
+                "\nIf this user should run the member, give it the data directory, as root:\n  {chown_command}"
             ))
         }
         _ => None,
@@ -209,7 +209,7 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
 /// An empty store with this member's quota.
 pub fn empty_store(file: &ClusterFile) -> Store {
     let state = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
-    Store::new(Limits { state, ..Limits::default() })
+    Store::new(Limits { quota_bytes: state, ..Limits::default() })
 }
 
 fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
@@ -249,7 +249,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
         (None, [only]) => only.id,
         (None, _) => {
             let mut message = format!("--id is missing: the configuration lists the members {}", known.join(", "));
-            if let [here] = address_checks::members_here(file)[..] {
+            if let [here] = address_checks::local_members(file)[..] {
                 message += &format!(". This machine has the address of {here}: {} --id {}", own_command(), here.0);
             }
             return Err(CommandError::new(Exit::Usage, message));
@@ -264,7 +264,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
     };
     let mut message = format!("there is no member {}: {source} {}", id.0, known.join(", "));
     if global.config.is_some() {
-        message += ". A new member needs a [[member]] of its own there";
+        message += ". A new member needs its own [[member]] table in that file";
     }
     Err(CommandError::new(Exit::Usage, message))
 }
@@ -284,7 +284,7 @@ fn exit_on_panic() {
         if trace.status() == BacktraceStatus::Captured {
             notice(trace);
         }
-        notice("ios: internal error, see above. This member stops as in a crash; start it again");
+        notice("ios: internal error, see above. This member exits without a graceful shutdown; start it again");
         nonblocking_output::exit(Exit::Invariant as i32);
     }));
 }
@@ -298,12 +298,12 @@ fn stop(server: &OnceLock<Stopper>) {
     };
     stopper.stop();
     #[expect(clippy::disallowed_methods, reason = "this thread is there to wait")]
-    let give_up = || {
+    let exit_after_timeout = || {
         std::thread::sleep(SHUTDOWN_TIMEOUT);
-        notice("ios: the member does not stop, perhaps because its disk hangs; it is ended as in a crash");
+        notice("ios: the member does not stop, perhaps because its disk hangs; forcing it to exit");
         nonblocking_output::exit(Exit::Error as i32);
     };
-    if let Err(error) = spawn_thread("stop timeout", give_up) {
+    if let Err(error) = spawn_thread("stop timeout", exit_after_timeout) {
         notice(format_args!("ios: {error}"));
     }
 }
@@ -314,7 +314,7 @@ fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     let mut is_stopping = false;
     signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
         if signals::RELOAD.contains(&signal) {
-            tracing::warn!("{} is ignored: a member reads its settings only at its start", signals::name(signal));
+            tracing::warn!("{} is ignored: a member reads its settings only at startup", signals::name(signal));
         } else if std::mem::replace(&mut is_stopping, true) {
             nonblocking_output::exit(128 + signal);
         } else {

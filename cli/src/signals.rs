@@ -58,7 +58,7 @@ pub fn name(signal: i32) -> &'static str {
 }
 
 /// Ends this process with the signal's default action, so that a shell sees the cause.
-pub fn exit_by(signal: i32) -> ! {
+pub fn exit_with_signal(signal: i32) -> ! {
     // Default signal actions do not apply to PID 1.
     if process::id() != 1 {
         let _ = emulate_default_handler(signal);
@@ -69,7 +69,7 @@ pub fn exit_by(signal: i32) -> ! {
 /// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because it
 /// never receives unhandled signals.
 pub fn exit_on_stop() -> Result<(), CommandError> {
-    if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
+    if process::id() == 1 { handle(&STOP, |signal| exit_with_signal(signal)) } else { Ok(()) }
 }
 
 /// For commands that run as a service: a stop signal calls `stop`, and a reload signal has no effect.

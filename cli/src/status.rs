@@ -16,15 +16,15 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let report = StatusReport { members: &members, findings: &findings };
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(report.to_json())?,
-        Format::Table => data(report.table(NARROW_COLUMNS).as_bytes())?,
+        Format::Table => data(report.table(NARROW_COLUMN_COUNT).as_bytes())?,
         Format::Wide => data(report.table(HEADING.len()).as_bytes())?,
         Format::Simple => report.lines().iter().try_for_each(line)?,
     };
-    Ok(verdict(&members, &findings))
+    Ok(exit_code_of(&members, &findings))
 }
 
 /// The exit code. Warnings do not affect it.
-pub fn verdict(members: &[PolledMember], findings: &[Finding]) -> Exit {
+pub fn exit_code_of(members: &[PolledMember], findings: &[Finding]) -> Exit {
     if members.iter().all(|member| member.answer.is_err()) {
         Exit::Unreachable
     } else if findings.iter().any(|finding| finding.is_current) {
@@ -51,7 +51,7 @@ const HEADING: [&str; 14] = [
     "VERSION",
 ];
 /// Number of columns that fit an 80-character terminal.
-const NARROW_COLUMNS: usize = 8;
+const NARROW_COLUMN_COUNT: usize = 8;
 
 struct StatusReport<'a> {
     members: &'a [PolledMember],
@@ -116,7 +116,7 @@ impl StatusReport<'_> {
                 HEADING.iter().zip(cells).map(|(heading, cell)| format!("{}={cell}", name(heading))).collect();
             named.join(" ")
         };
-        let problems = self.problems().map(|finding| finding.sentence(self.members));
+        let problems = self.problems().map(|finding| finding.to_line(self.members));
         self.rows().into_iter().map(line).chain(problems).collect()
     }
 
@@ -171,7 +171,7 @@ mod tests {
     use iosdb_core::{NodeId, View};
 
     fn exit_code(members: &[PolledMember]) -> Exit {
-        verdict(members, &diagnose(members))
+        exit_code_of(members, &diagnose(members))
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
             n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
         "#]]
-        .assert_eq(&report.table(NARROW_COLUMNS));
+        .assert_eq(&report.table(NARROW_COLUMN_COUNT));
         // The addresses and counters are as long as in a large cluster that has run for a long time.
         let aged_member = |id| {
             let mut member = member(id, |report| {
@@ -196,7 +196,7 @@ mod tests {
             member
         };
         let members = [aged_member(0), aged_member(1), aged_member(2)];
-        let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMNS);
+        let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMN_COUNT);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
         assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());
     }
@@ -207,7 +207,7 @@ mod tests {
         let members = [silent(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
         assert_eq!(exit_code(&members), Exit::Unhealthy);
         let report = StatusReport { members: &members, findings: &diagnose(&members) };
-        let table = report.table(NARROW_COLUMNS);
+        let table = report.table(NARROW_COLUMN_COUNT);
         let command = "start it again:\n         ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
         assert!(table.contains(command), "{table}");
         assert_eq!(report.rows()[0][1..4], ["127.0.0.1:8080", "?", "?"]);
@@ -217,7 +217,7 @@ mod tests {
     fn future_problems_are_shown_but_do_not_change_the_exit_code() {
         let members = [member(0, |report| report.host.durable = false)];
         assert_eq!(exit_code(&members), Exit::Ok);
-        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMNS);
+        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
         assert!(table.contains("soon   n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
     }
 }

@@ -8,13 +8,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// The paths of all [`Temporary`] values. `None` until the signal handlers are installed.
+/// The paths of all [`TemporaryPath`] values. `None` until the signal handlers are installed.
 static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 
 /// A path that is removed on drop or on a signal. Use it only in commands that do not handle signals themselves.
-pub struct Temporary(PathBuf);
+pub struct TemporaryPath(PathBuf);
 
-impl Temporary {
+impl TemporaryPath {
     /// Creates `path` by calling `make`, which must fail if the path exists. Signals are not handled until `make` has
     /// returned.
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
@@ -35,7 +35,7 @@ impl Temporary {
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryPath {
     fn drop(&mut self) {
         let mut paths = paths();
         remove(&self.0);
@@ -56,7 +56,7 @@ fn remove(path: &Path) {
     }
 }
 
-/// Makes a command that runs as a service ignore reload signals. Call this before the first [`Temporary`].
+/// Makes a command that runs as a service ignore reload signals. Call this before the first [`TemporaryPath`].
 pub fn survive_reloads() -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;
@@ -67,5 +67,5 @@ fn remove_and_exit(signal: i32) -> ! {
     // The mutex stays locked until the exit, so no new temporary path can be created.
     let paths = paths();
     paths.iter().flatten().for_each(|path| remove(path));
-    signals::exit_by(signal)
+    signals::exit_with_signal(signal)
 }

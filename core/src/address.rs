@@ -19,7 +19,7 @@ impl Addresses {
     /// These addresses, with the missing ones taken from `others`.
     #[must_use]
     pub fn or(&self, others: &Addresses) -> Addresses {
-        let or = |own: &Option<String>, other: &Option<String>| own.as_ref().or(other.as_ref()).cloned();
+        let or = |first: &Option<String>, fallback: &Option<String>| first.as_ref().or(fallback.as_ref()).cloned();
         Addresses {
             peer: or(&self.peer, &others.peer),
             client: or(&self.client, &others.client),

@@ -42,9 +42,9 @@ pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_numb
 pub struct Restoration<S> {
     machine: Machine<S>,
     snapshotter: Snapshotter,
-    create: Option<DiskAction>,
+    first_action: Option<DiskAction>,
     /// `None` after the last operation.
-    bootstrap: Option<RestoreFormatter>,
+    formatter: Option<RestoreFormatter>,
 }
 
 impl<S: Service> Restoration<S> {
@@ -58,17 +58,17 @@ impl<S: Service> Restoration<S> {
         random: u64,
     ) -> Option<Self> {
         let mut machine = state.prepare_restore(leases);
-        let [_, highest] = machine.origin().words();
-        if machine.applied().0.max(highest) >= SNAPSHOT_COUNTER_MAX / 2 {
+        let [_, highest_number] = machine.origin().words();
+        if machine.applied().0.max(highest_number) >= SNAPSHOT_COUNTER_MAX / 2 {
             return None;
         }
         let origin = hash_words([machine.applied().0, machine.state_hash()]);
         let history = ConfigurationHistory::new(configuration.clone());
         let snapshotter = Snapshotter::begin(&mut machine, &history);
         let position = (snapshotter.index(), snapshotter.state_hash());
-        let (bootstrap, create) =
+        let (formatter, first_action) =
             RestoreFormatter::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
-        Some(Self { machine, snapshotter, create: Some(create), bootstrap: Some(bootstrap) })
+        Some(Self { machine, snapshotter, first_action: Some(first_action), formatter: Some(formatter) })
     }
 
     /// The state that the disk will have.
@@ -78,7 +78,7 @@ impl<S: Service> Restoration<S> {
 
     /// The identity that the disk will have. `None` after the last operation.
     pub fn identity(&self) -> Option<&Identity> {
-        self.bootstrap.as_ref().map(RestoreFormatter::identity)
+        self.formatter.as_ref().map(RestoreFormatter::identity)
     }
 }
 
@@ -86,15 +86,15 @@ impl<S: Service> Iterator for Restoration<S> {
     type Item = DiskAction;
 
     fn next(&mut self) -> Option<DiskAction> {
-        if let Some(create) = self.create.take() {
-            return Some(create);
+        if let Some(first_action) = self.first_action.take() {
+            return Some(first_action);
         }
-        while !self.snapshotter.is_over() {
-            let write = |block: &[u8]| self.bootstrap.as_mut().map(|bootstrap| bootstrap.block(block));
-            if let Some(written) = self.snapshotter.block(&mut self.machine, SNAPSHOT_BLOCK_MAX as usize, write) {
-                return written;
+        while !self.snapshotter.is_finished() {
+            let write = |block: &[u8]| self.formatter.as_mut().map(|formatter| formatter.block(block));
+            if let Some(write_action) = self.snapshotter.block(&mut self.machine, SNAPSHOT_BLOCK_MAX as usize, write) {
+                return write_action;
             }
         }
-        self.bootstrap.take().map(RestoreFormatter::finish)
+        self.formatter.take().map(RestoreFormatter::finish)
     }
 }

@@ -5,7 +5,7 @@
 //! no-op    00
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
-//! client   02  log time u64  count u32  view u64+u8  since u64  (caller? command)*
+//! client   02  log time u64  count u32  view u64+u8  base index u64  (caller? command)*
 //! caller   04  length u8  the caller of all commands up to the next caller record
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
@@ -50,13 +50,13 @@ pub struct Stamp {
     /// The view of the leader that issued it.
     pub view: View,
     /// The commit index of that leader when it began to issue log time.
-    pub since: Index,
+    pub base_index: Index,
 }
 
 impl Stamp {
     /// A stamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
-        Self { time, view: View::ZERO, since: Index(u64::MAX) }
+        Self { time, view: View::ZERO, base_index: Index(u64::MAX) }
     }
 }
 
@@ -104,11 +104,11 @@ const KEEP_ALIVE: u8 = 2;
 const CLOSE: u8 = 3;
 const CALLER: u8 = 4;
 
-/// Offsets of `view` and `since` in a client batch.
+/// Offsets of `view` and `base_index` in a client batch.
 const VIEW_OFFSET: usize = 1 + 8 + 4;
-const SINCE_OFFSET: usize = VIEW_OFFSET + 9;
+const BASE_INDEX_OFFSET: usize = VIEW_OFFSET + 9;
 /// Bytes of a client batch before its first command.
-const HEADER_LEN: usize = SINCE_OFFSET + 8;
+const HEADER_LEN: usize = BASE_INDEX_OFFSET + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
@@ -121,7 +121,7 @@ pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 impl Command {
     /// Encoded size in bytes, if the previous command has a different caller.
     #[inline]
-    pub fn size_with(&self, caller: CallerRef<'_>) -> usize {
+    pub fn size_with_caller(&self, caller: CallerRef<'_>) -> usize {
         self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }
     }
 
@@ -137,7 +137,7 @@ impl Command {
 
 impl<P> Command<P> {
     /// The session and sequence number, if the command is a request to the service.
-    pub fn write(&self) -> Option<RequestKey> {
+    pub fn write_key(&self) -> Option<RequestKey> {
         match self {
             Command::Request { session, sequence, .. } => Some(RequestKey::Write(*session, *sequence)),
             Command::Register | Command::KeepAlive { .. } | Command::Close { .. } => None,
@@ -162,7 +162,7 @@ impl Batch {
     /// The entry that ends an epoch, and carries the configuration of the next one.
     pub fn change(change: &Change) -> Self {
         // The level comes first, because a higher level may encode the rest differently.
-        let head = Vec::from([CHANGE, u8::try_from(change.level).expect("levels are few")]);
+        let head = Vec::from([CHANGE, u8::try_from(change.level).expect("a level fits in one byte")]);
         Self::from_checked(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
 
@@ -172,7 +172,7 @@ impl Batch {
     }
 
     /// The time of day in a start entry; `None` for other batches.
-    pub fn starts_at(&self) -> Option<u64> {
+    pub fn as_start(&self) -> Option<u64> {
         if self.bytes()[0] == START { read_u64(self.bytes(), 1) } else { None }
     }
 
@@ -189,7 +189,7 @@ impl Batch {
     }
 
     /// The epoch and the configuration that a change introduces; `None` for other batches.
-    pub fn changes_to(&self) -> Option<Change> {
+    pub fn as_change(&self) -> Option<Change> {
         if self.is_change() { read_change(self.bytes()) } else { None }
     }
 
@@ -229,12 +229,12 @@ impl Batch {
 
     /// The log time of the batch; `None` for a no-op, a change and a start.
     pub fn stamp(&self) -> Option<Stamp> {
-        let word = |at| read_u64(self.bytes(), at).expect("checked by decode");
+        let word = |offset| read_u64(self.bytes(), offset).expect("checked by decode");
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
             _ => {
-                let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[SINCE_OFFSET - 1]) };
-                Some(Stamp { time: Time(word(1)), view, since: Index(word(SINCE_OFFSET)) })
+                let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
+                Some(Stamp { time: Time(word(1)), view, base_index: Index(word(BASE_INDEX_OFFSET)) })
             }
         }
     }
@@ -251,11 +251,11 @@ impl Batch {
 
     /// The commands in order.
     pub fn commands(&self) -> impl Iterator<Item = Command<&[u8]>> {
-        self.calls().map(|(_, command)| command)
+        self.commands_with_callers().map(|(_, command)| command)
     }
 
     /// The commands in order, each with its caller.
-    pub fn calls(&self) -> impl Iterator<Item = (CallerRef<'_>, Command<&[u8]>)> {
+    pub fn commands_with_callers(&self) -> impl Iterator<Item = (CallerRef<'_>, Command<&[u8]>)> {
         let mut reader = Reader::new(self.bytes());
         (0..self.len()).map(move |_| {
             let command = reader.command().expect("checked by decode");
@@ -263,10 +263,10 @@ impl Batch {
         })
     }
 
-    /// Like [`Batch::calls`], with payloads that share the batch's memory.
-    pub fn owned_calls(&self) -> impl Iterator<Item = (Caller, Command)> {
+    /// Like [`Batch::commands_with_callers`], with payloads that share the batch's memory.
+    pub fn owned_commands_with_callers(&self) -> impl Iterator<Item = (Caller, Command)> {
         let mut last_caller = Caller::ANONYMOUS;
-        self.calls().map(move |(caller, command)| {
+        self.commands_with_callers().map(move |(caller, command)| {
             if last_caller.borrowed() != caller {
                 last_caller = caller.to_caller();
             }
@@ -307,11 +307,11 @@ impl Eq for Batch {}
 
 impl fmt::Display for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(Change { epoch, .. }) = self.changes_to() {
+        if let Some(Change { epoch, .. }) = self.as_change() {
             return write!(f, "change to epoch {epoch}");
         }
         match self.stamp() {
-            None if self.starts_at().is_some() => f.write_str("start"),
+            None if self.as_start().is_some() => f.write_str("start"),
             None => f.write_str("noop"),
             Some(_) if self.is_empty() => f.write_str("tick"),
             Some(_) => write!(f, "{}[{}]", self.digest(), self.len()),
@@ -332,7 +332,7 @@ pub struct BatchBuilder {
     bytes: Vec<u8>,
     count: u32,
     /// The position in `bytes` of the most recently written caller.
-    caller: Range<usize>,
+    last_caller_range: Range<usize>,
 }
 
 impl Default for BatchBuilder {
@@ -346,7 +346,7 @@ impl BatchBuilder {
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_LEN + capacity);
         bytes.resize(HEADER_LEN, 0);
-        Self { bytes, count: 0, caller: 0..0 }
+        Self { bytes, count: 0, last_caller_range: 0..0 }
     }
 
     /// Number of commands.
@@ -365,16 +365,17 @@ impl BatchBuilder {
 
     /// Adds a command of the anonymous caller.
     pub fn push(&mut self, command: &Command) {
-        self.push_call(CallerRef::default(), command);
+        self.push_with_caller(CallerRef::default(), command);
     }
 
     /// Adds a command at the next position.
     #[inline]
-    pub fn push_call(&mut self, caller: CallerRef<'_>, command: &Command) {
+    pub fn push_with_caller(&mut self, caller: CallerRef<'_>, command: &Command) {
         let caller = caller.bytes();
-        if self.bytes[self.caller.clone()] != *caller {
-            self.bytes.extend_from_slice(&[CALLER, u8::try_from(caller.len()).expect("callers are bounded")]);
-            self.caller = self.bytes.len()..self.bytes.len() + caller.len();
+        if self.bytes[self.last_caller_range.clone()] != *caller {
+            self.bytes
+                .extend_from_slice(&[CALLER, u8::try_from(caller.len()).expect("a caller has at most 255 bytes")]);
+            self.last_caller_range = self.bytes.len()..self.bytes.len() + caller.len();
             self.bytes.extend_from_slice(caller);
         }
         match command {
@@ -407,12 +408,12 @@ impl BatchBuilder {
         self.bytes[0] = CLIENT;
         self.bytes[1..9].copy_from_slice(&stamp.time.0.to_le_bytes());
         self.bytes[9..VIEW_OFFSET].copy_from_slice(&self.count.to_le_bytes());
-        self.bytes[VIEW_OFFSET..SINCE_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
-        self.bytes[SINCE_OFFSET - 1] = stamp.view.node.0;
-        self.bytes[SINCE_OFFSET..HEADER_LEN].copy_from_slice(&stamp.since.0.to_le_bytes());
+        self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
+        self.bytes[BASE_INDEX_OFFSET - 1] = stamp.view.node.0;
+        self.bytes[BASE_INDEX_OFFSET..HEADER_LEN].copy_from_slice(&stamp.base_index.0.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
-        (self.count, self.caller) = (0, 0..0);
+        (self.count, self.last_caller_range) = (0, 0..0);
         batch
     }
 
@@ -435,7 +436,7 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
             let mut reader = Reader::new(bytes);
-            (0..count).all(|_| reader.command().is_some()) && reader.at == bytes.len()
+            (0..count).all(|_| reader.command().is_some()) && reader.offset == bytes.len()
         }
         _ => false,
     }
@@ -453,33 +454,33 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
 
 struct Reader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
     /// The caller of the last command.
     caller: CallerRef<'a>,
 }
 
 impl<'a> Reader<'a> {
     fn new(batch: &'a [u8]) -> Self {
-        Self { bytes: batch, at: HEADER_LEN, caller: CallerRef::default() }
+        Self { bytes: batch, offset: HEADER_LEN, caller: CallerRef::default() }
     }
 
     fn command(&mut self) -> Option<Command<&'a [u8]>> {
-        if let [CALLER, length, rest @ ..] = self.bytes.get(self.at..)? {
+        if let [CALLER, length, rest @ ..] = self.bytes.get(self.offset..)? {
             self.caller = CallerRef::from_bytes(rest.get(..usize::from(*length))?);
-            self.at += CALLER_OVERHEAD + usize::from(*length);
+            self.offset += CALLER_OVERHEAD + usize::from(*length);
         }
-        let tag = *self.bytes.get(self.at)?;
-        self.at += 1;
+        let tag = *self.bytes.get(self.offset)?;
+        self.offset += 1;
         match tag {
             REGISTER => Some(Command::Register),
             REQUEST => {
                 let session = self.session()?;
                 let sequence = Sequence(self.u64()?);
                 let acked = Sequence(self.u64()?);
-                let length = read_u32(self.bytes, self.at)? as usize;
-                let start = self.at + 4;
-                self.at = start.checked_add(length)?;
-                let payload = self.bytes.get(start..self.at)?;
+                let length = read_u32(self.bytes, self.offset)? as usize;
+                let start = self.offset + 4;
+                self.offset = start.checked_add(length)?;
+                let payload = self.bytes.get(start..self.offset)?;
                 Some(Command::Request { session, sequence, acked, payload })
             }
             KEEP_ALIVE => self.session().map(|session| Command::KeepAlive { session }),
@@ -490,24 +491,24 @@ impl<'a> Reader<'a> {
 
     fn session(&mut self) -> Option<SessionId> {
         let index = Index(self.u64()?);
-        let position = read_u32(self.bytes, self.at)?;
-        self.at += 4;
+        let position = read_u32(self.bytes, self.offset)?;
+        self.offset += 4;
         Some(SessionId { index, position })
     }
 
     fn u64(&mut self) -> Option<u64> {
-        let value = read_u64(self.bytes, self.at)?;
-        self.at += 8;
+        let value = read_u64(self.bytes, self.offset)?;
+        self.offset += 8;
         Some(value)
     }
 }
 
-fn read_u64(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+fn read_u64(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(offset..offset.checked_add(8)?)?.try_into().ok()?))
 }
 
-fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
+fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset.checked_add(4)?)?.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -519,7 +520,7 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    const STAMP: Stamp = Stamp { time: Time(42), view: View { round: 7, node: NodeId(2) }, since: Index(5) };
+    const STAMP: Stamp = Stamp { time: Time(42), view: View { round: 7, node: NodeId(2) }, base_index: Index(5) };
 
     fn commands() -> Vec<Command> {
         let session = SessionId { index: Index(3), position: 1 };
@@ -543,7 +544,7 @@ mod tests {
     fn batch() -> Batch {
         let mut builder = BatchBuilder::default();
         for (caller, command) in callers().iter().zip(commands()) {
-            builder.push_call(caller.borrowed(), &command);
+            builder.push_with_caller(caller.borrowed(), &command);
         }
         builder.finish(STAMP)
     }
@@ -551,8 +552,8 @@ mod tests {
     #[test]
     fn batch_round_trips() {
         let batch = Batch::decode(batch().bytes().clone()).unwrap();
-        assert_eq!(batch.owned_calls().unzip(), (callers().to_vec(), commands()));
-        assert_eq!(batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(), 1, "neighbours share a caller");
+        assert_eq!(batch.owned_commands_with_callers().unzip(), (callers().to_vec(), commands()));
+        assert_eq!(batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(), 1, "a caller record is shared");
         assert_eq!((batch.stamp(), batch.len(), batch.is_noop()), (Some(STAMP), 4, false));
         let noop = Batch::decode(Batch::noop().bytes().clone()).unwrap();
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
@@ -570,7 +571,7 @@ mod tests {
     fn change_round_trips_and_has_no_commands() {
         for (content, level) in changes().into_iter().zip(1..) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
-            assert_eq!(change.changes_to(), Some(content));
+            assert_eq!(change.as_change(), Some(content));
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));
             assert_eq!(change.to_string(), "change to epoch 3");
             assert_eq!(change.level(), level);
@@ -578,7 +579,7 @@ mod tests {
             future_level[1] += 3;
             assert_eq!(Batch::decode(Bytes::from(future_level)), Err(BatchError), "an unknown level is rejected");
         }
-        assert_eq!(batch().changes_to(), None);
+        assert_eq!(batch().as_change(), None);
     }
 
     #[test]

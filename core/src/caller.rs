@@ -47,7 +47,7 @@ impl Caller {
     pub const PROGRAM_MAX: usize = 64;
 
     /// A caller with an address, but no user or program.
-    pub fn at(address: SocketAddr) -> Self {
+    pub fn from_address(address: SocketAddr) -> Self {
         let mut bytes = match address.ip().to_canonical() {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
@@ -194,7 +194,7 @@ mod tests {
     use alloc::string::ToString;
 
     fn at(address: &str) -> Caller {
-        Caller::at(address.parse().unwrap())
+        Caller::from_address(address.parse().unwrap())
     }
 
     #[test]

@@ -16,7 +16,7 @@ use core::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// The widest window. It bounds the number of indexes that a new leader has to recover.
+/// The largest window. It bounds the number of indexes that a new leader has to recover.
 pub const WINDOW_MAX: u64 = 4096;
 
 /// A cluster-wide configuration as written by an operator, not checked yet.
@@ -57,22 +57,22 @@ pub struct Lease {
 
 impl Lease {
     /// The shortest and the longest duration.
-    pub const DURATION: (Span, Span) = (Span::millis(1), Span::secs(3600));
+    pub const DURATION_RANGE: (Span, Span) = (Span::millis(1), Span::secs(3600));
     /// The largest rate error that can be configured: 10%.
     pub const CLOCK_ERROR_PPM_MAX: u32 = 100_000;
 
     fn is_within_bounds(&self) -> bool {
-        let (shortest, longest) = Self::DURATION;
+        let (shortest, longest) = Self::DURATION_RANGE;
         (shortest..=longest).contains(&self.duration) && self.clock_error_ppm <= Self::CLOCK_ERROR_PPM_MAX
     }
 
     /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. The lease
     /// lasts at least that long at the granting member, even if the leader's clock is slow and the member's clock fast
     /// by the configured error.
-    pub fn relied_on(&self) -> Span {
+    pub fn safe_duration(&self) -> Span {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
-        let relied_on = u128::from(self.duration.0) * (million - error) / (million + error);
-        Span(u64::try_from(relied_on).expect("no longer than the duration"))
+        let safe_duration = u128::from(self.duration.0) * (million - error) / (million + error);
+        Span(u64::try_from(safe_duration).expect("no longer than the duration"))
     }
 }
 
@@ -117,9 +117,9 @@ pub struct Configuration {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConfigurationError {
     /// A member is listed twice.
-    Twice(NodeId),
+    DuplicateMember(NodeId),
     /// A member's id is too large.
-    Id(NodeId),
+    IdTooLarge(NodeId),
     /// The quorum system does not fit the members.
     Quorum(QuorumError),
     /// The window is not within 1 to [`WINDOW_MAX`].
@@ -154,8 +154,10 @@ pub const APPLICATION_NAME_MAX: usize = 64;
 impl fmt::Display for ConfigurationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConfigurationError::Twice(node) => write!(f, "member {node} is listed twice; every node needs its own id"),
-            ConfigurationError::Id(node) => write!(f, "member {node}: ids go from 0 to {}", NodeId::LIMIT - 1),
+            ConfigurationError::DuplicateMember(node) => {
+                write!(f, "member {node} is listed twice; every node needs its own id")
+            }
+            ConfigurationError::IdTooLarge(node) => write!(f, "member {node}: ids go from 0 to {}", NodeId::LIMIT - 1),
             ConfigurationError::Quorum(error) => error.fmt(f),
             ConfigurationError::Window(window) => write!(f, "window {window} is not within 1 to {WINDOW_MAX}"),
             ConfigurationError::SessionTtl(ttl) => {
@@ -164,8 +166,8 @@ impl fmt::Display for ConfigurationError {
             ConfigurationError::Lease(lease) => write!(
                 f,
                 "lease {lease} is not within {} to {} and 0 to {}ppm",
-                Lease::DURATION.0,
-                Lease::DURATION.1,
+                Lease::DURATION_RANGE.0,
+                Lease::DURATION_RANGE.1,
                 Lease::CLOCK_ERROR_PPM_MAX
             ),
             ConfigurationError::Application(length) => {
@@ -210,10 +212,10 @@ impl Configuration {
     pub fn new(mut draft: ConfigurationDraft) -> Result<Self, ConfigurationError> {
         draft.members.sort_unstable();
         if let Some(pair) = draft.members.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(ConfigurationError::Twice(pair[0]));
+            return Err(ConfigurationError::DuplicateMember(pair[0]));
         }
         if let Some(too_large) = draft.members.iter().find(|node| node.0 >= NodeId::LIMIT) {
-            return Err(ConfigurationError::Id(*too_large));
+            return Err(ConfigurationError::IdTooLarge(*too_large));
         }
         if !(1..=WINDOW_MAX).contains(&draft.window) {
             return Err(ConfigurationError::Window(draft.window));
@@ -233,12 +235,12 @@ impl Configuration {
     }
 
     /// The configuration that results from applying `change` to this one.
-    pub fn changed_by(&self, change: &Change) -> Result<Self, ConfigurationError> {
+    pub fn with_change(&self, change: &Change) -> Result<Self, ConfigurationError> {
         let Change { level, draft, disks, addresses, .. } = change;
         if !(level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
-        let changed = self.changed_to(draft.clone(), disks)?;
+        let changed = self.with_draft(draft.clone(), disks)?;
         let is_unchanged = addresses.is_empty() && changed.members() == self.members();
         let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
         if is_unchanged || is_complete && addresses.iter().all(Addresses::are_valid) {
@@ -250,7 +252,7 @@ impl Configuration {
 
     /// The configuration that results from one or more changes to this one. If `disks` is empty, the voting disks stay
     /// the same.
-    pub fn changed_to(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
+    pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
         let is_unchanged = disks.is_empty() && changed.members() == self.members();
@@ -394,12 +396,12 @@ mod tests {
             let real_time = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
                 assert!(
-                    real_time(lease.relied_on(), leader) <= real_time(lease.duration, member),
+                    real_time(lease.safe_duration(), leader) <= real_time(lease.duration, member),
                     "{text}: {leader} {member}"
                 );
             }
-            let longer = Span(lease.relied_on().0 + 2);
-            assert!(real_time(longer, -error) > real_time(lease.duration, error), "{text}: relied_on is too short");
+            let longer = Span(lease.safe_duration().0 + 2);
+            assert!(real_time(longer, -error) > real_time(lease.duration, error), "{text}: safe_duration is too short");
         }
         for text in ["300ms", "300ms/500", "300/5ppm", "/5ppm", "1s/-1ppm", "off"] {
             assert_eq!(text.parse::<Lease>(), Err(LeaseConfigError(text.to_string())));

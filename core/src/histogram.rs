@@ -3,7 +3,7 @@
 use crate::time::Span;
 
 /// Upper bounds of the buckets. Longer durations are counted in an overflow bucket.
-pub const BOUNDS: [Span; 15] = [
+pub const BUCKET_BOUNDS: [Span; 15] = [
     Span::micros(100),
     Span::micros(250),
     Span::micros(500),
@@ -24,22 +24,22 @@ pub const BOUNDS: [Span; 15] = [
 /// The number of measured durations in each bucket, and their sum.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
-    counts: [u64; BOUNDS.len() + 1],
+    counts: [u64; BUCKET_BOUNDS.len() + 1],
     /// The sum in nanoseconds. With a million requests always waiting, 64 bits would overflow within hours.
-    sum: u128,
+    sum_ns: u128,
 }
 
 impl Histogram {
     /// Adds a measured duration.
     #[inline]
     pub fn record(&mut self, duration: Span) {
-        self.counts[BOUNDS.partition_point(|bound| *bound < duration)] += 1;
-        self.sum += u128::from(duration.0);
+        self.counts[BUCKET_BOUNDS.partition_point(|bound| *bound < duration)] += 1;
+        self.sum_ns += u128::from(duration.0);
     }
 
     /// Each upper bound, with the count of its bucket. The counts are not cumulative.
     pub fn buckets(&self) -> impl Iterator<Item = (Span, u64)> {
-        BOUNDS.into_iter().zip(self.counts)
+        BUCKET_BOUNDS.into_iter().zip(self.counts)
     }
 
     pub fn count(&self) -> u64 {
@@ -48,7 +48,7 @@ impl Histogram {
 
     /// The sum of all durations in nanoseconds.
     pub fn sum_ns(&self) -> u128 {
-        self.sum
+        self.sum_ns
     }
 }
 
@@ -74,6 +74,6 @@ mod tests {
         let counts: alloc::vec::Vec<u64> = histogram.buckets().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[14]), (2, 1, 0));
         assert_eq!((histogram.count(), histogram.sum_ns()), (4, 9_000_200_001));
-        assert!(BOUNDS.is_sorted());
+        assert!(BUCKET_BOUNDS.is_sorted());
     }
 }

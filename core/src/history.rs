@@ -45,7 +45,7 @@ impl EpochConfiguration {
 
     /// The epoch that `change` starts at `first`, if the change is valid after this epoch.
     fn followed_by(&self, change: Change, first: Index) -> Option<EpochConfiguration> {
-        let configuration = self.configuration.changed_by(&change).ok()?;
+        let configuration = self.configuration.with_change(&change).ok()?;
         let Change { epoch, level, disks, addresses, .. } = change;
         let disks = if disks.is_empty() { self.disks.clone() } else { disks };
         let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
@@ -86,7 +86,7 @@ impl ConfigurationHistory {
             self.current = next;
         }
         if self.next.is_none()
-            && let Some(change) = batch.changes_to()
+            && let Some(change) = batch.as_change()
             && change.epoch == self.current.epoch.next()
         {
             self.next = self.current.followed_by(change, index.plus(self.current.configuration.window()));
@@ -95,13 +95,13 @@ impl ConfigurationHistory {
 
     /// If a new epoch begins right after `last`, returns its configuration. `last` is the prefix's last index.
     #[inline]
-    pub fn beginning_after(&self, last: Index) -> Option<&Configuration> {
+    pub fn new_configuration_after(&self, last: Index) -> Option<&Configuration> {
         self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
     }
 
     /// The epoch to which the index after the prefix belongs. `last` is the last index of the prefix.
     #[inline]
-    pub fn ahead(&self, last: Index) -> &EpochConfiguration {
+    pub fn epoch_after(&self, last: Index) -> &EpochConfiguration {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
     }
 
@@ -129,7 +129,7 @@ impl ConfigurationHistory {
     }
 
     /// The history of a new cluster whose first configuration is the latest one in `parts`.
-    pub fn of_latest(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
+    pub fn from_latest_part(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let (_, Change { draft, .. }) = parts.into_iter().last()?;
         Configuration::new(draft).ok().map(Self::new)
     }
@@ -176,7 +176,8 @@ mod tests {
         let changes = [(3, 2, 9), (5, 1, 2), (6, 1, 7), (7, 2, 8), (10, 2, 1)];
         let check = |length, (epoch, first, window), end| {
             let history = history(&changes, length);
-            let EpochConfiguration { epoch: found, first: from, configuration, .. } = history.ahead(Index(length));
+            let EpochConfiguration { epoch: found, first: from, configuration, .. } =
+                history.epoch_after(Index(length));
             assert_eq!((found.0, from.0, configuration.window()), (epoch, first, window), "after {length}");
             assert_eq!(history.end_of(*found), end, "after {length}");
             let genesis = Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap();
@@ -197,7 +198,7 @@ mod tests {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
-            genesis.changed_to(draft, &disks).unwrap_err().to_string()
+            genesis.with_draft(draft, &disks).unwrap_err().to_string()
         };
         assert!(error(ConfigurationDraft { window: 0, ..Default::default() }, &[1]).contains("window 0"));
         assert!(error(ConfigurationDraft::default(), &[1, 2]).contains("each member needs a disk"));
@@ -213,7 +214,7 @@ mod tests {
     fn disks_and_the_level_stay_until_a_change_names_others() {
         let mut history = history(&[], 4);
         for (epoch, disks, expected) in [(1, vec![], vec![]), (2, vec![7], vec![7]), (3, vec![], vec![7])] {
-            let last = history.ahead(Index(u64::MAX - 1)).first.0 + 9 * epoch;
+            let last = history.epoch_after(Index(u64::MAX - 1)).first.0 + 9 * epoch;
             let disks = disks.into_iter().map(DiskNonce).collect();
             let draft = ConfigurationDraft { window: 4, ..Default::default() };
             let level = if epoch == 2 { 2 } else { 1 };
@@ -223,7 +224,7 @@ mod tests {
             );
             let expected: Vec<DiskNonce> = expected.into_iter().map(DiskNonce).collect();
             let level = if epoch > 1 { 2 } else { 1 };
-            assert_eq!((&history.ahead(Index(last + 3)).disks, history.level()), (&expected, level));
+            assert_eq!((&history.epoch_after(Index(last + 3)).disks, history.level()), (&expected, level));
         }
     }
 
@@ -233,7 +234,7 @@ mod tests {
         let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);
         let change = Change { disks, addresses, ..Change::of_settings(Epoch(1), draft.clone()) };
-        let error = |change: Change| history.latest().changed_by(&change).unwrap_err();
+        let error = |change: Change| history.latest().with_change(&change).unwrap_err();
         assert_eq!(error(Change { level: 9, ..change.clone() }), ConfigurationError::Level(9));
         assert_eq!(error(Change { addresses: vec![], ..change.clone() }), ConfigurationError::Addresses);
         assert_eq!(error(Change { disks: vec![], ..change.clone() }), ConfigurationError::Disks);
@@ -242,7 +243,7 @@ mod tests {
         let genesis = history.latest().clone();
         history.observe(Index(5), &Batch::change(&change));
         history.observe(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
-        assert!(history.ahead(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
+        assert!(history.epoch_after(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
         assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
     }
 }

@@ -176,7 +176,7 @@ impl View {
     }
 
     /// The round within the epoch.
-    pub fn round_within(self) -> u64 {
+    pub fn round_in_epoch(self) -> u64 {
         self.round & ((1 << Self::ROUND_BITS) - 1)
     }
 }
@@ -187,7 +187,7 @@ impl fmt::Display for View {
         if self.epoch() > Epoch::ZERO {
             write!(f, "{}:", self.epoch())?;
         }
-        write!(f, "{}.{}", self.round_within(), self.node)
+        write!(f, "{}.{}", self.round_in_epoch(), self.node)
     }
 }
 
@@ -234,7 +234,7 @@ pub struct Incarnation(pub u64);
 
 impl Incarnation {
     /// Marks a disk that the cluster has refused: it never opens again. No real count gets this high.
-    pub const LAST: Incarnation = Incarnation(u64::MAX / 2 - 1);
+    pub const RETIRED: Incarnation = Incarnation(u64::MAX / 2 - 1);
 }
 
 /// A random id of a disk, drawn when the data directory is formatted. It distinguishes disks with the same node id.
@@ -394,7 +394,7 @@ mod tests {
         assert!(View { round: 2, node: NodeId(0) } < View { round: 2, node: NodeId(1) });
         assert_eq!(View { round: 2, node: NodeId(1) }.to_string(), "2.n1");
         let later = View { round: View::first_of(Epoch(7)).round + 2, node: NodeId(1) };
-        assert_eq!((later.epoch(), later.round_within(), later.to_string()), (Epoch(7), 2, "7:2.n1".into()));
+        assert_eq!((later.epoch(), later.round_in_epoch(), later.to_string()), (Epoch(7), 2, "7:2.n1".into()));
         assert!(View { round: 2 * View::ROUND_MAX, node: NodeId(63) } < View::first_of(Epoch(1)));
     }
 }

@@ -116,13 +116,13 @@ pub enum EditError {
     /// The cluster is still waiting for its initial members.
     NotBootstrapped,
     /// The edit moves or replaces a member that does not exist.
-    NoMember(NodeId),
+    NotAMember(NodeId),
     /// No learner with this id is connected.
     NotJoined(NodeId),
     /// Both members would have this address.
     SameAddress(NodeId, NodeId, String),
-    /// The quorum system names individual members, and the edit changes the members without giving a new quorum system.
-    NeedsQuorum(QuorumSpec),
+    /// The quorum system refers to individual members, and the edit changes the members but not the quorum system.
+    NeedsNewQuorumSystem(QuorumSpec),
     Invalid(ConfigurationError),
 }
 
@@ -130,9 +130,9 @@ impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             EditError::NotBootstrapped => {
-                f.write_str("the cluster is not bootstrapped yet, which takes all of its members")
+                f.write_str("the cluster is not bootstrapped yet, which needs all of its members")
             }
-            EditError::NoMember(id) => write!(f, "{id} is not a member"),
+            EditError::NotAMember(id) => write!(f, "{id} is not a member"),
             EditError::NotJoined(id) => write!(
                 f,
                 "no new disk has joined as {id}; on its machine, run: ios serve --id {} --config FILE --data DIR \
@@ -142,10 +142,10 @@ impl fmt::Display for EditError {
             EditError::SameAddress(one, other, address) => {
                 write!(f, "{one} and {other} would both have the address {address}")
             }
-            EditError::NeedsQuorum(quorum) => write!(
+            EditError::NeedsNewQuorumSystem(quorum) => write!(
                 f,
-                "the quorum system {quorum} describes each member, so other members need another one; add \
-                 --quorum SYSTEM"
+                "the quorum system {quorum} is specific to the current members, so a membership change needs a new \
+                 one; add --quorum SYSTEM"
             ),
             EditError::Invalid(error) => error.fmt(f),
         }
@@ -176,7 +176,7 @@ impl Roster {
         edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
         let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
         if change.draft.members != before.draft.members && !sets_quorum && before.draft.quorum.describes_members() {
-            return Err(EditError::NeedsQuorum(before.draft.quorum));
+            return Err(EditError::NeedsNewQuorumSystem(before.draft.quorum));
         }
         change.level = change.level.max(edit.level);
         if change == before {
@@ -190,7 +190,7 @@ impl Roster {
                 change.disks.clear();
             }
         }
-        let checked = Configuration::new(before.draft).and_then(|before| before.changed_by(&change));
+        let checked = Configuration::new(before.draft).and_then(|before| before.with_change(&change));
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 
@@ -232,7 +232,7 @@ impl Roster {
         let mut voters = self.voters.clone();
         let learner = |id| self.learners.get(&id).ok_or(EditError::NotJoined(id));
         for id in edit.replace.iter() {
-            let old = voters.get_mut(&id).ok_or(EditError::NoMember(id))?;
+            let old = voters.get_mut(&id).ok_or(EditError::NotAMember(id))?;
             let new = learner(id)?;
             // Members might reach each other through proxies, so only a different client address shows that the disk is
             // on another machine.
@@ -245,7 +245,7 @@ impl Roster {
         }
         voters.retain(|id, _| !edit.remove.contains(*id));
         for (id, moved) in &edit.moves {
-            let disk = voters.get_mut(id).ok_or(EditError::NoMember(*id))?;
+            let disk = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
             disk.addresses = moved.or(&disk.addresses);
         }
         // Addresses for etcd clients are not compared: they might be local addresses, which are the same on every
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_names_disks_and_addresses_only_if_they_differ() {
+    fn a_change_lists_disks_and_addresses_only_if_they_differ() {
         let parts = |change: Change| (change.disks.len(), change.addresses.len(), change.level);
         let parts_of = |edit| roster("majority").edited(&edit).unwrap().map(parts);
         assert_eq!(parts_of(setting(Setting::Window(7))), Some((0, 0, 1)));

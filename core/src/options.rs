@@ -169,7 +169,7 @@ impl FromStr for Delegate {
             "forwarder" => Ok(Delegate::Forwarder),
             _ => match text.parse() {
                 Ok(nodes) if (1..=MEMBERS_MAX as u8).contains(&nodes) => Ok(Delegate::Rotate(nodes)),
-                _ => Err(format!("must be none, forwarder, or how many members from 1 to {MEMBERS_MAX}, not {text}")),
+                _ => Err(format!("must be none, forwarder, or a member count from 1 to {MEMBERS_MAX}, not {text}")),
             },
         }
     }
@@ -244,7 +244,7 @@ impl core::error::Error for OptionError {}
 
 impl Options {
     /// Whether a leader selects members by latency, for thrifty sends or delegation.
-    pub fn selects_members(&self) -> bool {
+    pub fn selects_members_by_latency(&self) -> bool {
         self.thrifty != Thrifty::Off || self.delegate != Delegate::None
     }
 
@@ -261,7 +261,7 @@ impl Options {
             (
                 "election_timeout",
                 self.election_timeout >= self.heartbeat.times(2),
-                "must be at least two heartbeats, or healthy leaders are given up",
+                "must be at least two heartbeats, or healthy leaders are deposed",
             ),
             ("election_timeout", self.election_timeout <= Span::secs(3600), "must be at most an hour"),
             ("max_batch", (1..=1 << 20).contains(&self.max_batch), "must be from 1 to 1048576"),
@@ -289,12 +289,12 @@ impl Options {
             (
                 "client",
                 self.addresses.len() <= MEMBERS_MAX && self.addresses.values().all(Addresses::are_valid),
-                "must be of at most 16 members, each printable ASCII without spaces, 261 characters at the longest",
+                "must list at most 16 addresses, each of at most 261 printable ASCII characters without spaces",
             ),
             (
                 "launch",
                 self.launch.as_ref().is_none_or(|launch| launch.is_printable()),
-                "must be of at most 8 KiB without control characters",
+                "must be at most 8 KiB, without control characters",
             ),
         ];
         match rules.into_iter().find(|(_, holds, _)| !holds) {
@@ -307,14 +307,15 @@ impl Options {
     /// between two heartbeats. A configuration change can introduce a lease that is too short for the `heartbeat` of
     /// some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
-        let short_lease = configuration.lease().map(|lease| lease.relied_on()).filter(|lease| *lease <= self.heartbeat);
+        let short_lease =
+            configuration.lease().map(|lease| lease.safe_duration()).filter(|lease| *lease <= self.heartbeat);
         short_lease.map_or(self.heartbeat, |lease| Span(lease.0 / 2))
     }
 
     /// Checks the values against the cluster-wide configuration.
     pub fn check_for(&self, configuration: &Configuration) -> Result<(), OptionError> {
         if self.heartbeat_for(configuration) != self.heartbeat {
-            let why = "must be so short that a lease is renewed before it lapses";
+            let why = "must be short enough to renew a lease before it expires";
             return Err(OptionError { name: "heartbeat", why });
         }
         Ok(())

@@ -44,7 +44,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     /// Whether `Hello` waits in the network like other messages. If not, it is delivered immediately.
     pub queues_hellos: bool,
     /// Whether [`RamCluster::step`] skips the end of the loop iteration, so that further inputs can join it.
-    pub holds_turn: bool,
+    pub defers_end_of_turn: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
     pub observer: O,
@@ -121,7 +121,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             network: VecDeque::new(),
             cuts: BTreeSet::new(),
             queues_hellos: false,
-            holds_turn: false,
+            defers_end_of_turn: false,
             last_response: None,
             observer,
             service,
@@ -264,7 +264,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
                 return;
             };
             steps = if time > self.now { 0 } else { steps + 1 };
-            assert!(steps < STEPS_MAX, "a timer of {id} is due for ever at {}", self.now);
+            assert!(steps < STEPS_MAX, "a timer of {id} keeps firing at {}", self.now);
             self.wake(id);
         }
     }
@@ -292,10 +292,10 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Single steps. They have no effect on a node that is down.
 
-    /// Feeds one input, and ends the loop iteration unless `holds_turn` is set.
+    /// Feeds one input, and ends the loop iteration unless `defers_end_of_turn` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {
         self.feed(id, input);
-        if !self.holds_turn {
+        if !self.defers_end_of_turn {
             self.finish_turn(id);
         }
     }

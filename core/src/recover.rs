@@ -22,9 +22,9 @@
 //! # When acknowledged writes can be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
 //! certainty. An operator may declare that the missing disks are lost. They then count as disks that hold nothing
-//! ([`Recovery::give_up`]), and execution stops at the first index whose batch is missing or might be outdated. So the
-//! result is a state that the cluster has been in, or was about to reach, but the latest acknowledged writes might be
-//! missing.
+//! ([`Recovery::declare_lost`]), and execution stops at the first index whose batch is missing or might be outdated. So
+//! the result is a state that the cluster has been in, or was about to reach, but the latest acknowledged writes might
+//! be missing.
 
 use crate::{
     Node, NodeConfig, OpenError,
@@ -32,11 +32,11 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
-    journal::{Identity, JournalError, Unsealed, identity_of},
+    journal::{Identity, JournalError, UnsealedDisk, identity_of},
     message::PromiseEntry,
     options::Options,
     quorum::QuorumSystem,
-    replica::choice::{Answer, decide, tail_is_clear},
+    replica::choice::{Answer, decide, rules_out_later_entries},
     service::{Machine, Service},
     time::Time,
 };
@@ -65,11 +65,11 @@ impl<S: Service> SurvivingDisk<S> {
         service: S,
         disk: &mut dyn ReadDisk,
     ) -> Result<Self, OpenError> {
-        let mut disk = Unsealed::new(disk);
+        let mut disk = UnsealedDisk::new(disk);
         let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
         let (state, answer) = Node::open(config, service, 0, Time::ZERO, &mut disk)?.into_surviving_state();
-        Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.written(), answer, state })
+        Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.last_write_unix_ns(), answer, state })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -85,10 +85,10 @@ impl<S: Service> SurvivingDisk<S> {
 
 /// The identity of a disk whose member is stopped.
 pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
-    let files = disk.files().map_err(JournalError::Listing)?;
+    let files = disk.files().map_err(JournalError::ListFailed)?;
     let length = files.iter().find(|(file, _)| *file == FileId::Identity).map(|(_, length)| *length as usize);
-    let image = Unsealed::new(disk).read(FileId::Identity, 0, length.ok_or(JournalError::IdentityMissing)?);
-    let image = image.map_err(|error: DiskError| JournalError::Identity(error))?;
+    let image = UnsealedDisk::new(disk).read(FileId::Identity, 0, length.ok_or(JournalError::IdentityMissing)?);
+    let image = image.map_err(|error: DiskError| JournalError::IdentityReadFailed(error))?;
     identity_of(&image).ok_or(JournalError::IdentityUnreadable { readable: 0 })
 }
 
@@ -100,7 +100,7 @@ pub enum RecoveryError {
     /// This disk belongs to a different cluster than the first disk.
     OtherCluster(NodeId),
     /// The same disk of this member was given twice, directly or as a copy.
-    Twice(NodeId),
+    DuplicateDisk(NodeId),
     /// This disk was not sealed when it was read.
     NotSealed(NodeId),
     /// No disk has either an undamaged snapshot or a log that starts at the first index.
@@ -114,17 +114,17 @@ impl fmt::Display for RecoveryError {
                 write!(f, "the disk of {node} has never been part of a running cluster, so it holds nothing")
             }
             RecoveryError::OtherCluster(node) => {
-                write!(f, "the disk of {node} belongs to another cluster than the first")
+                write!(f, "the disk of {node} belongs to a different cluster than the first disk")
             }
-            RecoveryError::Twice(node) => {
+            RecoveryError::DuplicateDisk(node) => {
                 write!(f, "two directories are copies of one disk of {node}: leave out the one that was not used last")
             }
             RecoveryError::NotSealed(node) => write!(
                 f,
-                "the disk of {node} is not sealed: its member could go on, and what it then stores would be lost"
+                "the disk of {node} is not sealed: its member could resume, and its later writes would be lost"
             ),
             RecoveryError::NoState => f.write_str(
-                "no disk has a whole snapshot, or a log from the beginning on. Restore the newest backup instead",
+                "no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead",
             ),
         }
     }
@@ -141,14 +141,14 @@ pub struct Recovery<S> {
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
     voters: BTreeMap<NodeId, Answer>,
     epoch: Option<Epoch>,
-    given_up: NodeSet,
+    declared_lost: NodeSet,
     unsealed: NodeSet,
     /// Initially the snapshot with the highest index, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
     /// One past the last index on any disk.
     end: Index,
     /// Every entry up to this index was chosen before the last disk was sealed.
-    known: Index,
+    known_commit_index: Index,
 }
 
 impl<S: Service> Default for Recovery<S> {
@@ -158,11 +158,11 @@ impl<S: Service> Default for Recovery<S> {
             disks: BTreeMap::new(),
             voters: BTreeMap::new(),
             epoch: None,
-            given_up: NodeSet::EMPTY,
+            declared_lost: NodeSet::EMPTY,
             unsealed: NodeSet::EMPTY,
             state: None,
             end: Index::ZERO,
-            known: Index::ZERO,
+            known_commit_index: Index::ZERO,
         }
     }
 }
@@ -176,13 +176,13 @@ impl<S: Service> Recovery<S> {
             return Err(RecoveryError::OtherCluster(node));
         }
         if self.disks.contains_key(&nonce) {
-            return Err(RecoveryError::Twice(node));
+            return Err(RecoveryError::DuplicateDisk(node));
         }
         if !disk.is_sealed {
             self.unsealed.insert(node);
         }
         self.end = self.end.max(disk.answer.end);
-        self.known = self.known.max(disk.answer.commit_index);
+        self.known_commit_index = self.known_commit_index.max(disk.answer.commit_index);
         self.disks.insert(nonce, disk.answer);
         let applied = |state: &Option<(Machine<S>, _)>| state.as_ref().map(|(machine, _)| machine.applied());
         if applied(&disk.state) > applied(&self.state) {
@@ -206,12 +206,12 @@ impl<S: Service> Recovery<S> {
         let batch = match committed {
             Some((_, batch)) => batch.clone(),
             None => {
-                let quorums = history.ahead(machine.applied()).configuration.quorums();
-                let batch = decide(index, quorums, self.known, &self.voters, None).batch()?.clone();
+                let quorums = history.epoch_after(machine.applied()).configuration.quorums();
+                let batch = decide(index, quorums, self.known_commit_index, &self.voters, None).batch()?.clone();
                 let is_certain = || {
                     holds_without_conflict(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index)
                 };
-                if !self.given_up.is_empty() && !is_certain() {
+                if !self.declared_lost.is_empty() && !is_certain() {
                     return None;
                 }
                 batch
@@ -225,14 +225,14 @@ impl<S: Service> Recovery<S> {
     /// Selects the answers of the disks that vote in the epoch of the next index.
     fn select_voters(&mut self) {
         let (Some((machine, history)), Some((_, initial_disks))) = (&self.state, &self.bootstrapped) else { return };
-        let EpochConfiguration { epoch, configuration, disks, .. } = history.ahead(machine.applied());
+        let EpochConfiguration { epoch, configuration, disks, .. } = history.epoch_after(machine.applied());
         if self.epoch.replace(*epoch) == Some(*epoch) {
             return;
         }
         let disks = if disks.is_empty() { initial_disks } else { disks };
         let answer = |(node, disk): (&NodeId, &DiskNonce)| match self.disks.get(disk) {
             Some(answer) => Some((*node, answer.clone())),
-            None if self.given_up.contains(*node) => Some((*node, Answer { complete: true, ..Answer::default() })),
+            None if self.declared_lost.contains(*node) => Some((*node, Answer { complete: true, ..Answer::default() })),
             None => None,
         };
         self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();
@@ -240,10 +240,10 @@ impl<S: Service> Recovery<S> {
 
     /// Whether nothing acknowledged is missing: everything that the disks hold is executed, and no other disks can have
     /// chosen anything after that.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let Some((machine, _)) = &self.state else { return false };
-        let is_clear = self.quorums().is_some_and(|quorums| tail_is_clear(quorums, &self.voters));
-        machine.applied().next() >= self.end && self.given_up.is_empty() && is_clear
+        let has_no_later_entries = self.quorums().is_some_and(|quorums| rules_out_later_entries(quorums, &self.voters));
+        machine.applied().next() >= self.end && self.declared_lost.is_empty() && has_no_later_entries
     }
 
     /// The members whose disk votes at the next index but has been neither added nor declared lost.
@@ -253,8 +253,8 @@ impl<S: Service> Recovery<S> {
     }
 
     /// Declares the missing disks of these members lost: from now on they count as empty disks.
-    pub fn give_up(&mut self, members: NodeSet) {
-        self.given_up = self.given_up.union(members);
+    pub fn declare_lost(&mut self, members: NodeSet) {
+        self.declared_lost = self.declared_lost.union(members);
         self.epoch = None;
     }
 
@@ -278,7 +278,7 @@ impl<S: Service> Recovery<S> {
 
     fn quorums(&self) -> Option<&QuorumSystem> {
         let (machine, history) = self.state.as_ref()?;
-        Some(history.ahead(machine.applied()).configuration.quorums())
+        Some(history.epoch_after(machine.applied()).configuration.quorums())
     }
 }
 

@@ -33,7 +33,7 @@ const INITIAL_WINDOW: u64 = 32 << 10;
 const PERIOD_TIMEOUTS: u64 = 4;
 /// The permitted delay of a shared round trip, as a multiple of the target delay.
 const SHARED_DELAY_FACTOR: u64 = 4;
-const SECOND: u64 = Span::secs(1).0;
+const NANOS_PER_SECOND: u64 = Span::secs(1).0;
 
 /// The bytes in flight through one bottleneck, and their limit.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ struct Flight {
     at: Time,
     bytes: u64,
     /// Bytes that were in flight when this flight was sent.
-    ahead: u64,
+    bytes_ahead: u64,
 }
 
 impl SendWindow {
@@ -106,12 +106,12 @@ impl SendWindow {
         if self.rate == 0 {
             return INITIAL_WINDOW;
         }
-        scale(self.rate, self.permitted_delay().0, SECOND).saturating_add(WINDOW_MIN).min(self.limit_max)
+        scale(self.rate, self.permitted_delay().0, NANOS_PER_SECOND).saturating_add(WINDOW_MIN).min(self.limit_max)
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
     pub fn time_for(&self, bytes: u64) -> Option<Span> {
-        self.is_saturated.then(|| Span(scale(bytes, SECOND, self.rate)))
+        self.is_saturated.then(|| Span(scale(bytes, NANOS_PER_SECOND, self.rate)))
     }
 
     /// Records that the round trip is shared: another send window fills a queue in which this sender's acknowledgements
@@ -126,7 +126,7 @@ impl SendWindow {
     /// Records that `bytes` are sent as flight `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
-        self.flights.push_back(Flight { number, at: now, bytes, ahead: self.in_flight });
+        self.flights.push_back(Flight { number, at: now, bytes, bytes_ahead: self.in_flight });
         self.in_flight += bytes;
     }
 
@@ -139,17 +139,17 @@ impl SendWindow {
         }
     }
 
-    fn sample(&mut self, now: Time, Flight { at, bytes, ahead, .. }: Flight) {
+    fn sample(&mut self, now: Time, Flight { at, bytes, bytes_ahead, .. }: Flight) {
         let delay = now.since(at).max(Span::nanos(1));
         self.base = match self.base {
-            Some((base, expires)) if now < expires || ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
+            Some((base, expires)) if now < expires || bytes_ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
             _ => {
                 self.is_shared &= self.base.is_none();
                 Some((delay, Time(now.0 - now.0 % self.period.0) + self.period))
             }
         };
-        let total = ahead + bytes;
-        let rate = scale(total, SECOND, delay.0).max(1);
+        let total = bytes_ahead + bytes;
+        let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         let is_loaded = 2 * total >= self.limit;
         if is_loaded || delay > self.permitted_delay() {
             self.rate = rate;
@@ -189,7 +189,7 @@ mod tests {
         window: SendWindow,
         now: Time,
         /// When the bottleneck will have transmitted everything sent so far.
-        free: Time,
+        idle_at: Time,
         /// When each flight was sent, and when it is acknowledged.
         flights: VecDeque<(Time, Time)>,
         sent: u64,
@@ -198,7 +198,7 @@ mod tests {
     impl Path {
         fn new() -> Self {
             let window = SendWindow::new(TARGET, Span::millis(500), 4 << 20);
-            Self { window, now: Time::ZERO, free: Time::ZERO, flights: VecDeque::new(), sent: 0 }
+            Self { window, now: Time::ZERO, idle_at: Time::ZERO, flights: VecDeque::new(), sent: 0 }
         }
 
         /// Runs for four seconds. Returns the percentage of the rate that was used, and the longest delay.
@@ -209,8 +209,8 @@ mod tests {
                 while self.window.in_flight() + BYTES <= self.window.limit(self.now) {
                     self.sent += 1;
                     self.window.send(self.now, self.sent, BYTES);
-                    self.free = self.free.max(self.now) + Span(BYTES * SECOND / rate);
-                    self.flights.push_back((self.now, self.free + base));
+                    self.idle_at = self.idle_at.max(self.now) + Span(BYTES * NANOS_PER_SECOND / rate);
+                    self.flights.push_back((self.now, self.idle_at + base));
                 }
                 let (sent, acknowledged) = self.flights.pop_front().unwrap();
                 self.now = self.now.max(acknowledged);
@@ -228,7 +228,7 @@ mod tests {
             let base = Span::millis(base);
             // The old send window drains first, at the new rate.
             path.run(rate, base);
-            let drained = path.free;
+            let drained = path.idle_at;
             while path.now < drained {
                 path.run(rate, base);
             }

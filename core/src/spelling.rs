@@ -6,7 +6,7 @@
 use alloc::{vec, vec::Vec};
 
 /// Only this many characters of a word are compared, so that the cost is bounded for any input.
-const COMPARED_MAX: usize = 64;
+const COMPARED_CHARS_MAX: usize = 64;
 
 /// The known name that is most similar to `word`, if at most one in three letters is wrong. Case is ignored.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
@@ -17,7 +17,8 @@ pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) ->
 
 /// The number of edits between two words: insert, delete or change a letter, or swap two neighbours.
 fn edit_distance(a: &str, b: &str) -> usize {
-    let [a, b] = [a, b].map(|word| word.chars().flat_map(char::to_lowercase).take(COMPARED_MAX).collect::<Vec<_>>());
+    let [a, b] =
+        [a, b].map(|word| word.chars().flat_map(char::to_lowercase).take(COMPARED_CHARS_MAX).collect::<Vec<_>>());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
     for i in 0..=a.len() {
         for j in 0..=b.len() {
@@ -50,8 +51,8 @@ mod tests {
         assert_eq!(closest_name("windw", known), Some("window"));
         assert_eq!(closest_name("qourum", known), Some("quorum"));
         assert_eq!(closest_name("sesion_tl", known), Some("session_ttl"));
-        for far in ["frobnicate", "heartbeat", "x"] {
-            assert_eq!(closest_name(far, known), None, "{far}");
+        for dissimilar in ["frobnicate", "heartbeat", "x"] {
+            assert_eq!(closest_name(dissimilar, known), None, "{dissimilar}");
         }
     }
 }

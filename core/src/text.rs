@@ -69,10 +69,10 @@ impl Display for Note {
             }
             Note::Repeated { session, sequence } => write!(f, "Repeated session={session} sequence={sequence}"),
             Note::Expired { session } => write!(f, "Expired session={session}"),
-            Note::ReadNoted { index } => write!(f, "ReadNoted {index}"),
+            Note::ReadQueued { index } => write!(f, "ReadQueued {index}"),
             Note::ReadIndexAnswered { to, index } => write!(f, "ReadIndexAnswered {index} to={to}"),
             Note::LeaseRead { index } => write!(f, "LeaseRead {index}"),
-            Note::LeaseLapsed { at } => write!(f, "LeaseLapsed at={at}"),
+            Note::LeaseExpired { at } => write!(f, "LeaseExpired at={at}"),
             Note::QuorumReadConfirmed { high, commit_index } => {
                 write!(f, "QuorumReadConfirmed {high} commit={commit_index}")
             }
@@ -82,8 +82,8 @@ impl Display for Note {
             Note::DiskFull { file } => write!(f, "DiskFull {file}"),
             Note::Fetching { from, to } => write!(f, "Fetching {from}..={to}"),
             Note::Retransmitted { index } => write!(f, "Retransmitted {index}"),
-            Note::ForwardTaken { from, commands } => write!(f, "ForwardTaken from={from} commands={commands}"),
-            Note::ForwardPlaced { index } => write!(f, "ForwardPlaced {index}"),
+            Note::ForwardQueued { from, commands } => write!(f, "ForwardQueued from={from} commands={commands}"),
+            Note::ForwardProposed { index } => write!(f, "ForwardProposed {index}"),
             Note::Widened { index } => write!(f, "Widened {index}"),
             Note::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
             Note::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
@@ -92,7 +92,7 @@ impl Display for Note {
             Note::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
             Note::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
-            Note::TransferGivenUp { index } => write!(f, "TransferGivenUp {index}"),
+            Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
             Note::Admin { caller, request } => write!(f, "Admin {request} by {caller}"),
             Note::Slow { index, requests, queue, sync, consensus, .. } => {
@@ -148,9 +148,9 @@ impl<P: Display> Display for PeerMessage<P> {
             }
             PeerMessage::Transfer { view } => write!(f, "Transfer {view}"),
             PeerMessage::Released { view } => write!(f, "Released {view}"),
-            PeerMessage::Forward { nonce, batch, terms } => {
+            PeerMessage::Forward { nonce, batch, forward_options } => {
                 write!(f, "Forward {} {batch}", Nonce(nonce))?;
-                flag(f, "urgent", terms.is_urgent)
+                flag(f, "urgent", forward_options.is_urgent)
             }
             PeerMessage::ForwardChange(request) => {
                 write!(f, "ForwardChange {} epoch={}", Nonce(&request.nonce), request.change.epoch)
@@ -198,7 +198,7 @@ impl Display for AcceptDigest {
 impl Display for ForwardOutcome {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            ForwardOutcome::Placed { index, digest, at, first, count } => {
+            ForwardOutcome::Proposed { index, digest, at, first, count } => {
                 write!(f, "{first}+{count} at {index}/{at} {digest}")
             }
             ForwardOutcome::Refused { first, count } => write!(f, "{first}+{count} refused"),
@@ -469,8 +469,10 @@ impl Display for Input {
             Input::Peer { from, message } => write!(f, "<- {from} {message}"),
             Input::Link { peer, up } => write!(f, "link {peer} {}", if *up { "up" } else { "down" }),
             Input::Client { connection, request } => write!(f, "<= {connection} {request}"),
-            Input::Flow { connection, open } => write!(f, "{connection} {}", if *open { "open" } else { "full" }),
-            Input::Gone { connection } => write!(f, "gone {connection}"),
+            Input::FlowControl { connection, open } => {
+                write!(f, "{connection} {}", if *open { "open" } else { "full" })
+            }
+            Input::ClientClosed { connection } => write!(f, "gone {connection}"),
             Input::Disk { op, result: DiskResult::Done } => write!(f, "{op} done"),
             Input::Disk { op, result: DiskResult::Failed(error) } => write!(f, "{op} failed: {error}"),
             Input::Disk { op, result: DiskResult::Read(bytes) } => write!(f, "{op} read bytes={}", bytes.len()),
@@ -479,7 +481,7 @@ impl Display for Input {
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {
-                write!(f, "the disk takes {}", if *blocked { "no writes" } else { "writes again" })
+                write!(f, "the disk {}", if *blocked { "blocks writes" } else { "accepts writes again" })
             }
         }
     }

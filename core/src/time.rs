@@ -114,7 +114,8 @@ const UNITS: [(&str, u64); 4] = [("s", 1_000_000_000), ("ms", 1_000_000), ("us",
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, unit) = UNITS.into_iter().find(|(_, unit)| self.0.is_multiple_of(*unit)).expect("ns divides all");
+        let (name, unit) =
+            UNITS.into_iter().find(|(_, unit)| self.0.is_multiple_of(*unit)).expect("every span is a multiple of 1 ns");
         write!(f, "{}{name}", self.0 / unit)
     }
 }
@@ -143,7 +144,7 @@ pub struct ParseSpanError;
 
 impl fmt::Display for ParseSpanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns")
+        f.write_str("a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns")
     }
 }
 

@@ -12,7 +12,7 @@ type Unit = (&'static [&'static str], u64);
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Time units are case-sensitive, because other programs read `M` as a month.
+/// Time units are case-sensitive, because `M` means a month in some other programs.
 const TIME_UNITS: [Unit; 8] = [
     (&["w", "week", "weeks"], 7 * 24 * 3600 * SECOND),
     (&["d", "day", "days"], 24 * 3600 * SECOND),
@@ -66,7 +66,7 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
     }
     let (mut units, mut sum) = (TIME_UNITS.iter(), 0_u64);
     loop {
-        let (number, after) = Decimal::take(rest).ok_or(UnitError::NotDuration)?;
+        let (number, after) = Decimal::parse_prefix(rest).ok_or(UnitError::NotDuration)?;
         let (name, after) = split_while(after, char::is_alphabetic);
         let (_, unit) = units.find(|(names, _)| names.contains(&name)).ok_or(UnitError::NotDuration)?;
         sum = number.times(*unit).and_then(|part| sum.checked_add(part)).ok_or(UnitError::TooLarge)?;
@@ -80,7 +80,7 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
 /// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. This is for
 /// commands. Settings require a unit, because etcd's settings are in milliseconds.
 pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
-    match Decimal::take(text.trim()) {
+    match Decimal::parse_prefix(text.trim()) {
         Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),
         _ => duration(text),
     }
@@ -88,7 +88,7 @@ pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
 
 /// Parses a number of bytes, such as `4096`, `16MB` (powers of 1000) or `1.5 GiB` (powers of 1024).
 pub fn size(text: &str) -> Result<u64, UnitError> {
-    let (number, name) = Decimal::take(text.trim()).ok_or(UnitError::NotSize)?;
+    let (number, name) = Decimal::parse_prefix(text.trim()).ok_or(UnitError::NotSize)?;
     let matches_name = |(names, _): &&Unit| names.iter().any(|known| known.eq_ignore_ascii_case(name));
     match SIZE_UNITS.iter().find(matches_name) {
         Some((_, unit)) if *unit > 1 || number.fraction.is_empty() => number.times(*unit).ok_or(UnitError::TooLarge),
@@ -104,14 +104,15 @@ struct Decimal<'t> {
 
 impl<'t> Decimal<'t> {
     /// Maximum number of digits after the point, so that the product with any unit fits in 128 bits.
-    const FRACTION_MAX: usize = 18;
+    const FRACTION_DIGITS_MAX: usize = 18;
 
     /// The number at the start of `text`, and the text after it without leading spaces.
-    fn take(text: &'t str) -> Option<(Self, &'t str)> {
+    fn parse_prefix(text: &'t str) -> Option<(Self, &'t str)> {
         let (number, rest) = split_while(text, |c| c.is_ascii_digit() || c == '.');
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let is_valid = !whole.is_empty() && !number.ends_with('.') && !fraction.contains('.');
-        (is_valid && fraction.len() <= Self::FRACTION_MAX).then_some((Self { whole, fraction }, rest.trim_start()))
+        (is_valid && fraction.len() <= Self::FRACTION_DIGITS_MAX)
+            .then_some((Self { whole, fraction }, rest.trim_start()))
     }
 
     /// This number multiplied by `unit`, or `None` on overflow. The result is rounded up, so that a tiny value does not

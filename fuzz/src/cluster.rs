@@ -9,7 +9,7 @@ use iosdb_core::{
 use iosdb_store::Store;
 use std::fmt::Debug;
 
-pub type Cluster = RamCluster<Store, Sent, Directory>;
+pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 
 /// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.
 pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
@@ -24,7 +24,7 @@ pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
 /// Creates a cluster whose disks are formatted and whose nodes have not started.
 pub fn formatted(members: u8, seal: Seal) -> Cluster {
     let NodeConfig { configuration, options, .. } = config(0, members, seal);
-    Cluster::formatted(configuration, options, Store::default(), Sent::default())
+    Cluster::formatted(configuration, options, Store::default(), SentMessages::default())
 }
 
 /// Advances the time to the next deadline of a node, which then performs all due work. The messages that it sends are
@@ -39,9 +39,9 @@ pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
 /// The messages that nodes have sent. Each message and each client reply must fit a frame and survive encoding and
 /// decoding.
 #[derive(Clone, Debug, Default)]
-pub struct Sent(pub Vec<Envelope>);
+pub struct SentMessages(pub Vec<Envelope>);
 
-impl StepObserver for Sent {
+impl StepObserver for SentMessages {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
@@ -59,7 +59,7 @@ impl StepObserver for Sent {
 impl InstantDisk for Directory {
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
         let result = Directory::perform(self, action);
-        assert!(!matches!(result, DiskResult::Failed(_)), "{action:?} names no file");
+        assert!(!matches!(result, DiskResult::Failed(_)), "{action:?} refers to a missing file");
         result
     }
 }

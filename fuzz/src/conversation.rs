@@ -29,7 +29,7 @@ use std::sync::OnceLock;
 const MEMBERS: u8 = 3;
 const LEADER: NodeId = NodeId(0);
 const FOLLOWER: NodeId = NodeId(1);
-const THIRD: NodeId = NodeId(2);
+const OTHER_FOLLOWER: NodeId = NodeId(2);
 const CLIENT: ConnectionId = ConnectionId(1);
 
 /// A node must not panic on any message, and all of its own messages must fit a frame. It is allowed to stop itself,
@@ -37,7 +37,7 @@ const CLIENT: ConnectionId = ConnectionId(1);
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
     let (id, others) = roles(*role);
-    let mut cluster = fixture().isolated[usize::from(id.0)].clone();
+    let mut cluster = fixture().single_node_clusters[usize::from(id.0)].clone();
     while let Some((step, after)) = rest.split_first() {
         rest = after;
         let input = match step {
@@ -63,7 +63,7 @@ pub fn conversation(bytes: &[u8]) {
 
 /// The node that the first byte of an input selects, and the two others.
 fn roles(role: u8) -> (NodeId, [NodeId; 2]) {
-    if role.is_multiple_of(2) { (LEADER, [FOLLOWER, THIRD]) } else { (FOLLOWER, [LEADER, THIRD]) }
+    if role.is_multiple_of(2) { (LEADER, [FOLLOWER, OTHER_FOLLOWER]) } else { (FOLLOWER, [LEADER, OTHER_FOLLOWER]) }
 }
 
 /// Removes one frame from the front of `rest` and decodes it. The frame's length fields determine how many bytes are
@@ -80,7 +80,7 @@ struct Fixture {
     session: SessionId,
     /// Two copies of the cluster, one with only the leader and one with only the follower. Each fuzz run clones one of
     /// them.
-    isolated: [Cluster; 2],
+    single_node_clusters: [Cluster; 2],
 }
 
 fn fixture() -> &'static Fixture {
@@ -94,12 +94,12 @@ fn fixture() -> &'static Fixture {
         write(&mut cluster, session, 2, b"B");
         cluster.settle();
         cluster.observer.0.clear();
-        let isolated = [0, 1].map(|role| {
+        let single_node_clusters = [0, 1].map(|role| {
             let mut isolated = cluster.clone();
             roles(role).1.into_iter().for_each(|other| isolated.replace_disk(other, []));
             isolated
         });
-        Fixture { cluster, session, isolated }
+        Fixture { cluster, session, single_node_clusters }
     })
 }
 

@@ -13,7 +13,7 @@ use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 use std::{collections::BTreeMap, ops::Range};
 
 /// Maximum size of a file in an input, in bytes.
-const SIZE_MAX: usize = 128 << 10;
+const FILE_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of files in an input, to bound the cost of processing it.
 const FILES_MAX: usize = 8;
 /// The number of consecutive zeros that makes the encoder start a new run of bytes.
@@ -47,7 +47,7 @@ impl Directory {
     fn step(&mut self, step: u8, steps: &mut Steps<'_>, current_file: &mut Option<FileId>) -> Option<()> {
         if step == 0 {
             let id = file_id(steps.take(1)?[0]);
-            let size = steps.take_u32()?.min(SIZE_MAX);
+            let size = steps.take_u32()?.min(FILE_BYTES_MAX);
             if self.files.len() == FILES_MAX && !self.files.contains_key(&id) {
                 return None;
             }
@@ -158,13 +158,13 @@ impl ReadDisk for Directory {
 }
 
 /// File numbers at or above this value denote snapshots.
-const FIRST_SNAPSHOT: u8 = 128;
+const FIRST_SNAPSHOT_NUMBER: u8 = 128;
 
 fn file_id(number: u8) -> FileId {
     match number {
         0 => FileId::Identity,
-        segment @ 1..FIRST_SNAPSHOT => FileId::Segment(u64::from(segment)),
-        snapshot => FileId::Snapshot(u64::from(snapshot - FIRST_SNAPSHOT)),
+        segment @ 1..FIRST_SNAPSHOT_NUMBER => FileId::Segment(u64::from(segment)),
+        snapshot => FileId::Snapshot(u64::from(snapshot - FIRST_SNAPSHOT_NUMBER)),
     }
 }
 
@@ -172,7 +172,7 @@ fn file_number(id: FileId) -> u8 {
     match id {
         FileId::Identity => 0,
         FileId::Segment(number) => u8::try_from(number).expect("samples have few segments"),
-        FileId::Snapshot(index) => FIRST_SNAPSHOT + u8::try_from(index).expect("samples have early snapshots"),
+        FileId::Snapshot(index) => FIRST_SNAPSHOT_NUMBER + u8::try_from(index).expect("samples have early snapshots"),
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
     fn out_of_range_steps_are_clamped() {
         let input = [&[0, 1][..], &[255; 4], &[1], &200u32.to_le_bytes(), &[255; 2], b"abc"].concat();
         let mut directory = Directory::decode(&input);
-        assert_eq!(directory.files(), Ok(vec![(FileId::Segment(1), SIZE_MAX as u64)]));
+        assert_eq!(directory.files(), Ok(vec![(FileId::Segment(1), FILE_BYTES_MAX as u64)]));
         assert_eq!(directory.read(FileId::Segment(1), 199, 5), Ok(b"\0abc\0".to_vec()));
         assert_eq!(Directory::decode(&[9]), Directory::default());
         assert_eq!(Directory::decode(&[1, 0, 0, 0, 0, 1, 0, 7]), Directory::default(), "a write without a file");

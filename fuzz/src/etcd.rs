@@ -6,7 +6,7 @@ use http::Response;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Span, Time, View,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
-    service::{Access, Applied, Service},
+    service::{Access, ApplyContext, Service},
 };
 use iosdb_gateway::{
     Gateway, Limits, MemberStatus,
@@ -46,7 +46,7 @@ pub fn etcd_connection(bytes: &[u8]) {
             }
         }
     }
-    panic!("the gateway goes on asking");
+    panic!("the gateway never becomes idle");
 }
 
 /// Imitates the node's response to a session's request. Other requests get no response.
@@ -59,7 +59,7 @@ fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<Cl
         ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => {
             store.check(Access::Write, &payload).map(|()| {
                 store.apply(
-                    &Applied { index, position: 0, log_time: Time(1), caller: Default::default() },
+                    &ApplyContext { index, position: 0, log_time: Time(1), caller: Default::default() },
                     &payload,
                     &mut reply,
                 );
@@ -99,7 +99,13 @@ fn member_status(revision: Revision) -> MemberStatus {
         unknown: 0,
         log_incomplete: false,
     };
-    MemberStatus { status, oldest: Revision(0), usage: Default::default(), storage: Default::default(), unix_ns: 0 }
+    MemberStatus {
+        status,
+        oldest_revision: Revision(0),
+        usage: Default::default(),
+        storage: Default::default(),
+        unix_ns: 0,
+    }
 }
 
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {

@@ -5,8 +5,8 @@ use iosdb_core::{
     Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
     SessionId, Span, Stamp, Time, View,
     message::{
-        Body, ClientRequest, ClientResponse, ClusterFacts, Hello, PeerMessage, Promise, PromiseEntry, ReadMode,
-        Refusal, RequestKey, Role, Status, Unknown,
+        Body, ClientRequest, ClientResponse, ClusterInfo, Hello, PeerMessage, Promise, PromiseEntry, ReadMode, Refusal,
+        RequestKey, Role, Status, Unknown,
     },
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
@@ -56,7 +56,7 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(message) = decode_frame::<M>(&Bytes::from(repaired)) {
         let encoded = Encoder::default().encode(&message).map(|chunks| Bytes::from(chunks.concat()));
         let encoded = encoded.expect("a decoded message fits into a frame");
-        assert_eq!(decode_frame::<M>(&encoded).as_ref(), Ok(&message), "another message after encoding");
+        assert_eq!(decode_frame::<M>(&encoded).as_ref(), Ok(&message), "encoding and decoding changed the message");
     }
 }
 
@@ -79,7 +79,7 @@ fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>
                 Err(error) => return (messages, Some(error)),
             }
         }
-        assert!(part.is_empty(), "a reader that wants more has taken everything");
+        assert!(part.is_empty(), "a reader that needs more bytes has consumed all input");
     }
     (messages, None)
 }
@@ -203,7 +203,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
     let written = ClientResponse::Written { session: SESSION, sequence: Sequence(1), revision: Revision(1), payload };
     let registered = ClientResponse::Registered { tag, session: SESSION, ttl: Span::secs(60) };
     let members = [(NodeId(0), "127.0.0.1:8080".to_owned()), (NodeId(1), "n1:80".to_owned())].into();
-    let cluster = Some(ClusterFacts { id: ClusterId(5), members: 3, quorum: 2 });
+    let cluster = Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 });
     vec![
         ("hello_register", encode(&[ClientRequest::new(tag, Body::Hello), ClientRequest::new(tag, Body::Register)])),
         ("write", encode(std::slice::from_ref(&write))),

@@ -34,31 +34,31 @@ fn check(directory: Directory, seal: Seal) {
     check_node(directory, seal);
 }
 
-fn owner_config(seal: Seal) -> NodeConfig {
+fn node_config(seal: Seal) -> NodeConfig {
     config(0, 1, seal)
 }
 
 /// Starts a node that is alone in its cluster. Its disk is paused, so none of its disk operations complete.
 fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
     let mut cluster = cluster::formatted(1, seal);
-    let member = cluster.member(OWNER);
+    let member = cluster.member(NODE);
     (member.disk, member.is_disk_paused) = (directory, true);
-    cluster.start(OWNER).map(|()| cluster)
+    cluster.start(NODE).map(|()| cluster)
 }
 
 fn open(directory: &mut Directory, seal: Seal) -> Result<(Journal, Recovered), JournalError> {
-    let NodeConfig { node, configuration, options } = owner_config(seal);
+    let NodeConfig { node, configuration, options } = node_config(seal);
     Journal::open(node, configuration.genesis_hash(), options.journal, directory)
 }
 
 fn check_journal(mut directory: Directory, seal: Seal) {
     let (mut journal, recovered) = match open(&mut directory, seal) {
         Ok(opened) => opened,
-        Err(error) => return assert!(error.to_string().contains(' '), "{error:?} says nothing"),
+        Err(error) => return assert!(error.to_string().contains(' '), "{error:?} has no explanation"),
     };
     check_recovered(&recovered);
     settle(&mut journal, &mut directory);
-    assert!(journal.ready(), "the opening sequence ends");
+    assert!(journal.ready(), "the journal finishes opening");
 
     let (_, reopened) = open(&mut directory, seal).expect("a directory that opened opens again");
     assert!(reopened.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
@@ -86,9 +86,9 @@ fn without_incarnation(recovered: &Recovered) -> Recovered {
 
 fn check_recovered(recovered: &Recovered) {
     let pairs = recovered.entries.windows(2);
-    assert!(pairs.into_iter().all(|pair| pair[0].index < pair[1].index), "one entry an index, in order");
+    assert!(pairs.into_iter().all(|pair| pair[0].index < pair[1].index), "one entry per index, in order");
     for entry in &recovered.entries {
-        assert!(entry.accepted.is_some() || entry.unknown.is_some(), "an entry about nothing at {}", entry.index);
+        assert!(entry.accepted.is_some() || entry.unknown.is_some(), "an empty entry at {}", entry.index);
         assert!(recovered.loss || entry.certain, "uncertain at {} although nothing is lost", entry.index);
     }
 }
@@ -103,7 +103,7 @@ fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovere
         journal.append(Record::Accepted { view, index: *index, batch: batch.clone() });
         let ticket = journal.ticket();
         settle(journal, directory);
-        assert!(journal.covers(ticket), "every appended record is durable in the end");
+        assert!(journal.covers(ticket), "every appended record eventually becomes durable");
     }
     added
 }
@@ -120,21 +120,25 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
             journal.wake(now, &mut out);
         }
         if out.is_empty() {
-            return assert!(!journal.wants_flush(), "a flush that does nothing is still wanted");
+            return assert!(!journal.wants_flush(), "the journal requests a flush that does nothing");
         }
         for output in std::mem::take(&mut out) {
             let Output::Disk { op, action } = output else { panic!("a journal asks for {output:?}") };
             let result = directory.perform(&action);
-            assert!(result == DiskResult::Done, "{action:?} names no file");
-            assert_eq!(journal.complete(now, op, result, &mut out), Ok(true), "its own operation");
+            assert!(result == DiskResult::Done, "{action:?} refers to a missing file");
+            assert_eq!(
+                journal.complete(now, op, result, &mut out),
+                Ok(true),
+                "the journal recognizes its own operation"
+            );
         }
     }
-    panic!("the journal never comes to rest");
+    panic!("the journal never becomes idle");
 }
 
 /// Limit on disk operations. Opening a full directory takes far fewer.
 const OPERATIONS_MAX: usize = 1000;
-const OWNER: NodeId = NodeId(0);
+const NODE: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
 /// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
@@ -143,17 +147,17 @@ fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
         Ok(cluster) => cluster,
-        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is sound"),
+        Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is valid"),
         Err(_) => return,
     };
     if !is_log_short {
         return;
     }
-    cluster.member(OWNER).is_disk_paused = false;
+    cluster.member(NODE).is_disk_paused = false;
     for _ in 0..30 {
-        cluster::advance_time(&mut cluster, OWNER);
+        cluster::advance_time(&mut cluster, NODE);
     }
-    assert_eq!(cluster.observer.0, [], "a node that is alone has nobody to talk to");
+    assert_eq!(cluster.observer.0, [], "a node without peers sends no messages");
 }
 
 /// Whether the highest recovered index is low enough for a leader to fill all gaps quickly.
@@ -171,7 +175,8 @@ fn repair_checksums(bytes: &mut [u8]) {
         let Some(magic) = bytes[at..].first_chunk::<4>() else { return };
         let part_len = match magic {
             b"ioNd" | b"ioSg" | b"ioSn" if at % BLOCK == 0 => {
-                let length = bytes.get(at + 12..at + 16).map(|four| u32::from_le_bytes(four.try_into().expect("four")));
+                let length =
+                    bytes.get(at + 12..at + 16).map(|four| u32::from_le_bytes(four.try_into().expect("four bytes")));
                 16 + length.unwrap_or(0) as usize
             }
             b"ioRc" | b"ioId" => HEADER,
@@ -196,7 +201,7 @@ fn batch(payload_len: usize) -> Batch {
 /// Sample directories written by nodes, at several stages of their life, some of them damaged.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
-    let configuration = owner_config(Seal::Lazy).configuration;
+    let configuration = node_config(Seal::Lazy).configuration;
     for action in journal::format(NodeId(0), DiskNonce(7), &configuration) {
         fresh.perform(&action);
     }
@@ -249,7 +254,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let (file, size) = lost
         .contents()
         .find_map(|(file, bytes)| matches!(file, FileId::Snapshot(_)).then_some((file, bytes.len())))
-        .expect("it has taken snapshots");
+        .expect("the node has taken snapshots");
     lost.make_unreadable(file, 4096..size);
     let all = [
         ("fresh", fresh),
@@ -270,10 +275,10 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 /// The directory of a complete node that is alone in its cluster and has taken snapshots.
 fn directory_with_snapshots(fresh: Directory) -> Directory {
     let mut cluster = start(fresh, Seal::Lazy).expect("a fresh directory opens");
-    cluster.member(OWNER).is_disk_paused = false;
-    cluster.finish_turn(OWNER);
-    assert!(cluster.elect(OWNER));
-    let session = cluster.register(OWNER);
+    cluster.member(NODE).is_disk_paused = false;
+    cluster.finish_turn(NODE);
+    assert!(cluster.elect(NODE));
+    let session = cluster.register(NODE);
     let put = |sequence: u64| {
         let (key, value) = (sequence.to_le_bytes(), [b'v'; 40]);
         let payload = iosdb_store::encode(&[Operation::put(&key, &value)]).expect("a small request");
@@ -283,9 +288,9 @@ fn directory_with_snapshots(fresh: Directory) -> Directory {
         )
     };
     for sequence in 1..=20 {
-        cluster.request(OWNER, put(sequence));
+        cluster.request(NODE, put(sequence));
     }
-    cluster.member(OWNER).disk.clone()
+    cluster.member(NODE).disk.clone()
 }
 
 const VIEW: View = View { round: 1, node: NodeId(0) };
@@ -308,7 +313,7 @@ impl OpenJournal {
 
 /// Opens a directory, runs `run` on its journal, and returns the resulting directory.
 fn run_incarnation(mut directory: Directory, run: impl FnOnce(&mut OpenJournal)) -> Directory {
-    let (mut journal, _) = open(&mut directory, Seal::Lazy).expect("a sound directory opens");
+    let (mut journal, _) = open(&mut directory, Seal::Lazy).expect("an undamaged directory opens");
     settle(&mut journal, &mut directory);
     let mut instance = OpenJournal { journal, directory };
     run(&mut instance);

@@ -33,25 +33,40 @@ pub struct Target {
     /// The name of the `cargo fuzz` target and of its corpus directory.
     pub name: &'static str,
     /// The function that must not panic.
-    pub body: fn(&[u8]),
+    pub check: fn(&[u8]),
     /// The number of inputs that `tests/replay.rs` generates, chosen so that they take about a second.
-    pub mutations: u32,
+    pub mutation_count: u32,
     /// Valid inputs by name, used as seeds of the corpus. The result is deterministic.
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,
 }
 
 pub const TARGETS: [Target; 8] = [
-    Target { name: "peer_frame", body: frame::peer_frame, mutations: 20_000, samples: frame::peer_samples },
-    Target { name: "client_frame", body: frame::client_frame, mutations: 20_000, samples: frame::client_samples },
+    Target { name: "peer_frame", check: frame::peer_frame, mutation_count: 20_000, samples: frame::peer_samples },
+    Target { name: "client_frame", check: frame::client_frame, mutation_count: 20_000, samples: frame::client_samples },
     Target {
         name: "conversation",
-        body: conversation::conversation,
-        mutations: 20_000,
+        check: conversation::conversation,
+        mutation_count: 20_000,
         samples: conversation::samples,
     },
-    Target { name: "etcd_connection", body: etcd::etcd_connection, mutations: 10_000, samples: etcd::samples },
-    Target { name: "service_request", body: service::service_request, mutations: 20_000, samples: service::samples },
-    Target { name: "journal_image", body: journal::journal_image, mutations: 3_000, samples: journal::samples },
-    Target { name: "snapshot_stream", body: snapshot::snapshot_stream, mutations: 20_000, samples: snapshot::samples },
-    Target { name: "scenario_text", body: scenario::scenario_text, mutations: 20_000, samples: scenario::samples },
+    Target { name: "etcd_connection", check: etcd::etcd_connection, mutation_count: 10_000, samples: etcd::samples },
+    Target {
+        name: "service_request",
+        check: service::service_request,
+        mutation_count: 20_000,
+        samples: service::samples,
+    },
+    Target { name: "journal_image", check: journal::journal_image, mutation_count: 3_000, samples: journal::samples },
+    Target {
+        name: "snapshot_stream",
+        check: snapshot::snapshot_stream,
+        mutation_count: 20_000,
+        samples: snapshot::samples,
+    },
+    Target {
+        name: "scenario_text",
+        check: scenario::scenario_text,
+        mutation_count: 20_000,
+        samples: scenario::samples,
+    },
 ];

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Index, Revision, Time,
-    service::{Access, Applied, RequestError, Service},
+    service::{Access, ApplyContext, RequestError, Service},
 };
 use iosdb_store::{Keys, Operation, Range, Reply, Store, Transaction, text};
 use std::str::from_utf8;
@@ -28,13 +28,13 @@ fn check_request(bytes: &[u8]) {
     let (changed, reply) = apply(&mut one, bytes);
     assert_eq!((changed, &reply), (apply(&mut other, bytes).0, &apply(&mut before.clone(), bytes).1));
     assert_eq!(one.fingerprint(), other.fingerprint());
-    assert!(Reply::decode(&reply).is_ok(), "an unreadable reply");
+    assert!(Reply::decode(&reply).is_ok(), "the reply to a write cannot be decoded");
 
     let mut query_reply = Vec::new();
     before.query(bytes, &mut query_reply);
-    assert!(Reply::decode(&query_reply).is_ok(), "an unreadable answer");
+    assert!(Reply::decode(&query_reply).is_ok(), "the reply to a read cannot be decoded");
     if before.check(Access::Read, bytes).is_ok() {
-        assert!(before.check(Access::Write, bytes).is_ok(), "a read may go through the log");
+        assert!(before.check(Access::Write, bytes).is_ok(), "a valid read is also valid as a write");
         assert!(!changed, "a read changed something");
         assert_eq!(query_reply, reply);
     }
@@ -44,7 +44,7 @@ fn check_request(bytes: &[u8]) {
 fn check_line(line: &str) {
     let Ok((access, request)) = text::parse_line(line) else { return };
     let parts = iosdb_store::split_rewrites(&request);
-    assert_eq!(parts.concat(), request, "a split request lost something");
+    assert_eq!(parts.concat(), request, "splitting the request changed its bytes");
     match sample_store().check(access, &request) {
         Ok(()) | Err(RequestError::TooLarge { .. }) => check_request(&request),
         Err(error) => panic!("{line:?} became a request that is refused: {error:?}"),
@@ -55,7 +55,7 @@ fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
     let mut reply = Vec::new();
     let before = store.fingerprint();
     store.apply(
-        &Applied { index: Index(9), position: 0, log_time: Time(1), caller: Default::default() },
+        &ApplyContext { index: Index(9), position: 0, log_time: Time(1), caller: Default::default() },
         request,
         &mut reply,
     );
@@ -67,7 +67,7 @@ fn sample_store() -> Store {
     for (key, value) in [("A", "1"), ("B", ""), ("key", "value")] {
         let request = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]);
         store.apply(
-            &Applied { index: Index(1), position: 0, log_time: Time(0), caller: Default::default() },
+            &ApplyContext { index: Index(1), position: 0, log_time: Time(0), caller: Default::default() },
             &request,
             &mut Vec::new(),
         );

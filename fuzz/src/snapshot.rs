@@ -20,7 +20,7 @@ pub fn snapshot_stream(bytes: &[u8]) {
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));
     let whole = restore(index, state_hash, [stream]);
     let chunks = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
-    assert_eq!(whole.is_ok(), chunks.is_ok(), "dividing a stream changes its result");
+    assert_eq!(whole.is_ok(), chunks.is_ok(), "chunking changed the result");
     if let (Ok(mut whole), Ok(chunks)) = (whole, chunks) {
         assert_eq!(whole.state_hash(), chunks.state_hash());
         let new_stream = take_snapshot(&mut whole);
@@ -44,7 +44,7 @@ fn restore<'a>(
 ) -> Result<Machine<Store>, SnapshotError> {
     let mut restorer = Restorer::begin(&empty_machine(), &genesis());
     for chunk in chunks {
-        restorer.take(chunk)?;
+        restorer.feed(chunk)?;
     }
     restorer.finish(Index(index), state_hash).map(|(machine, _)| machine)
 }
@@ -52,7 +52,7 @@ fn restore<'a>(
 fn take_snapshot(machine: &mut Machine<Store>) -> Vec<u8> {
     let mut snapshotter = Snapshotter::begin(machine, &ConfigurationHistory::new(genesis()));
     let mut stream = Vec::new();
-    while !snapshotter.is_over() {
+    while !snapshotter.is_finished() {
         stream.extend(snapshotter.block(machine, 64, <[u8]>::to_vec).into_iter().flatten());
     }
     machine.snapshot_end();

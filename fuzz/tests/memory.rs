@@ -22,22 +22,22 @@ use std::{
 
 struct CountingAllocator;
 
-static LIVE: AtomicUsize = AtomicUsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
-static CALLS: AtomicUsize = AtomicUsize::new(0);
+static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
+static PEAK_BYTES: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: every call is passed to the system allocator unchanged; counting only touches its own atomics.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let live = LIVE.fetch_add(layout.size(), Relaxed) + layout.size();
-        PEAK.fetch_max(live, Relaxed);
-        CALLS.fetch_add(1, Relaxed);
+        let live = LIVE_BYTES.fetch_add(layout.size(), Relaxed) + layout.size();
+        PEAK_BYTES.fetch_max(live, Relaxed);
+        ALLOCATIONS.fetch_add(1, Relaxed);
         // SAFETY: the caller follows the rules of `GlobalAlloc::alloc`, which are the same.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        LIVE.fetch_sub(layout.size(), Relaxed);
+        LIVE_BYTES.fetch_sub(layout.size(), Relaxed);
         // SAFETY: as above; `pointer` was returned by `System`.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -47,15 +47,15 @@ unsafe impl GlobalAlloc for CountingAllocator {
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 struct Cost {
-    peak: usize,
-    calls: usize,
+    peak_bytes: usize,
+    allocations: usize,
 }
 
 fn measure(work: impl FnOnce()) -> Cost {
-    let (live, calls) = (LIVE.load(Relaxed), CALLS.load(Relaxed));
-    PEAK.store(live, Relaxed);
+    let (live, allocations) = (LIVE_BYTES.load(Relaxed), ALLOCATIONS.load(Relaxed));
+    PEAK_BYTES.store(live, Relaxed);
     work();
-    Cost { peak: PEAK.load(Relaxed) - live, calls: CALLS.load(Relaxed) - calls }
+    Cost { peak_bytes: PEAK_BYTES.load(Relaxed) - live, allocations: ALLOCATIONS.load(Relaxed) - allocations }
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn oversized_lengths_allocate_nothing() {
         let head = head::<PeerMessage>(lengths.0, lengths.1, &[]);
         let mut reader = FrameReader::<PeerMessage>::default();
         let cost = measure(|| assert!(reader.read(&mut head.as_slice(), &mut SmallPayloads::default()).is_err()));
-        assert!(cost.calls == 0, "{lengths:?}: {} allocations", cost.calls);
+        assert!(cost.allocations == 0, "{lengths:?}: {} allocations", cost.allocations);
     }
 }
 
@@ -89,8 +89,17 @@ fn announced_payloads_allocate_only_received_bytes() {
     let sent = [head::<PeerMessage>(1, 31 << 20, &[]), vec![0; 100]].concat();
     let mut reader = FrameReader::<PeerMessage>::default();
     let cost = measure(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
-    assert!(reader.pending() == HEAD_LEN + 100 && cost.peak < 80 << 10, "100 bytes allocated {}", cost.peak);
-    assert!((cost.peak / 2..=cost.peak).contains(&reader.memory()), "reports {} of {}", reader.memory(), cost.peak);
+    assert!(
+        reader.buffered_bytes() == HEAD_LEN + 100 && cost.peak_bytes < 80 << 10,
+        "100 bytes allocated {}",
+        cost.peak_bytes
+    );
+    assert!(
+        (cost.peak_bytes / 2..=cost.peak_bytes).contains(&reader.allocated_bytes()),
+        "reports {} of {}",
+        reader.allocated_bytes(),
+        cost.peak_bytes
+    );
 }
 
 fn counts_in_headers_cost_at_most_a_megabyte() {
@@ -103,7 +112,7 @@ fn counts_in_headers_cost_at_most_a_megabyte() {
         let frame = [head::<PeerMessage>(header.len(), 0, &header), header].concat();
         let mut reader = FrameReader::<PeerMessage>::default();
         let cost = measure(|| assert!(reader.read(&mut frame.as_slice(), &mut SmallPayloads::default()).is_err()));
-        assert!(cost.peak < 2 << 20, "{} bytes allocated for {} received", cost.peak, frame.len());
+        assert!(cost.peak_bytes < 2 << 20, "{} bytes allocated for {} received", cost.peak_bytes, frame.len());
     }
 }
 
@@ -139,7 +148,7 @@ fn accept(batch: Batch) -> PeerMessage {
 }
 
 /// Sends `message` once to warm up the buffers, and then `times` more times. Each received copy is dropped at once.
-fn check_link<M: Framed>(message: &M, times: usize, calls_max: usize) {
+fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
     let mut encoder = Encoder::default();
     let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
     let mut send = || {
@@ -151,7 +160,11 @@ fn check_link<M: Framed>(message: &M, times: usize, calls_max: usize) {
     };
     send();
     let cost = measure(|| (0..times).for_each(|_| send()));
-    assert!(cost.calls <= calls_max, "{} allocations for {times} messages, {calls_max} expected", cost.calls);
+    assert!(
+        cost.allocations <= allocations_max,
+        "{} allocations for {times} messages, limit {allocations_max}",
+        cost.allocations
+    );
 }
 
 /// Counts allocations of all three members and the client together. In the protocol, the cost of a batch must not grow
@@ -165,11 +178,11 @@ fn healthy_cluster_allocates_per_batch() {
         // Warms up: all keys exist, and all buffers have their final size.
         replicas.run(BATCHES as u64, batch);
         nodes.run(20_000 / batch as u64, batch);
-        let calls = measure(|| replicas.run(BATCHES as u64, batch)).calls;
-        assert!(calls <= 3 * BATCHES, "{calls} allocations for {BATCHES} batches of {batch}");
-        let calls = measure(|| nodes.run(BATCHES as u64, batch)).calls;
+        let allocations = measure(|| replicas.run(BATCHES as u64, batch)).allocations;
+        assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {batch}");
+        let allocations = measure(|| nodes.run(BATCHES as u64, batch)).allocations;
         // Each member keeps the value that a put replaces.
-        let calls_max = (12 + 7 * batch) * BATCHES;
-        assert!(calls <= calls_max, "{calls} allocations for {BATCHES} batches of {batch} puts, limit {calls_max}");
+        let limit = (12 + 7 * batch) * BATCHES;
+        assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {batch} puts, limit {limit}");
     }
 }

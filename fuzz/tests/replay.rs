@@ -28,20 +28,20 @@ fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
 fn replay(name: &str) {
     let target = target(name);
     let mut corpus = committed_inputs(target);
-    corpus.extend((target.samples)().into_iter().map(|(name, bytes)| (format!("today's {name}"), bytes)));
+    corpus.extend((target.samples)().into_iter().map(|(name, bytes)| (format!("current sample {name}"), bytes)));
     for (name, bytes) in &corpus {
         run(target, name, bytes);
     }
     let mut mutator = Mutator::new(SEED, corpus.into_iter().map(|(_, bytes)| bytes).collect());
-    for number in 0..target.mutations {
-        run(target, &format!("drawn input {number}"), &mutator.input());
+    for number in 0..target.mutation_count {
+        run(target, &format!("generated input {number}"), &mutator.input());
     }
 }
 
 fn run(target: Target, name: &str, bytes: &[u8]) {
-    if panic::catch_unwind(|| (target.body)(bytes)).is_err() {
+    if panic::catch_unwind(|| (target.check)(bytes)).is_err() {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        panic!("{} broke its promise on {name}; to keep it: echo {hex} | xxd -r -p > corpus/{0}/NAME", target.name);
+        panic!("{} failed on {name}; to save the input: echo {hex} | xxd -r -p > corpus/{0}/NAME", target.name);
     }
 }
 

@@ -89,7 +89,7 @@ pub enum DirectoryError {
         pid: Option<u32>,
     },
     /// The directory's node kept no journal, so its promises and votes are lost.
-    Forgotten(PathBuf),
+    UsedWithoutJournal(PathBuf),
     /// The process runs as root, but the directory belongs to another user.
     OtherOwner {
         path: PathBuf,
@@ -122,7 +122,7 @@ impl fmt::Display for DirectoryError {
             ),
             Self::Foreign { path, found } => write!(
                 f,
-                "directory {} holds \"{found}\", which does not belong to a member; name an empty or a new directory",
+                "directory {} holds \"{found}\", which does not belong to a member; choose an empty or a new directory",
                 path.display()
             ),
             Self::Locked { path, pid } => {
@@ -133,7 +133,7 @@ impl fmt::Display for DirectoryError {
                 f.write_str(", and two processes on one directory would corrupt it. Stop that one first")?;
                 pid.map_or(Ok(()), |pid| write!(f, ": kill {pid}"))
             }
-            Self::Forgotten(path) => write!(
+            Self::UsedWithoutJournal(path) => write!(
                 f,
                 "data directory {} was used without a journal (`forget` in [unsafe]), so this member has lost its \
                  votes and cannot rejoin its cluster. Set up a new cluster with new data directories",
@@ -159,7 +159,7 @@ fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
         StorageFull | QuotaExceeded => Some("free some space there, and try again".to_owned()),
-        ReadOnlyFilesystem => Some("mount it writable, or name another directory".to_owned()),
+        ReadOnlyFilesystem => Some("mount it writable, or choose another directory".to_owned()),
         NotFound | NotADirectory => Some("check the path".to_owned()),
         PermissionDenied => owner::explain_denial(path),
         _ => None,
@@ -181,7 +181,7 @@ impl Directory {
     /// Fails if this process runs as root and the directory belongs to another user.
     /// A member checks this before it writes anything.
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
-        let Some(owner) = Owner::other_than_root(path) else { return Ok(()) };
+        let Some(owner) = Owner::to_preserve_as_root(path) else { return Ok(()) };
         Err(match contents(path)? {
             // Foreign files mean that the path is wrong, so the error must not advise changing their owner.
             Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
@@ -195,7 +195,7 @@ impl Directory {
         let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
         for directory in [LOG, SNAPSHOTS] {
             let names = names_in(&self.path.join(directory)).unwrap_or_default();
-            let files = names.iter().filter_map(|name| file_named(directory, name));
+            let files = names.iter().filter_map(|name| parse_file_name(directory, name));
             paths.push(self.path.join(directory));
             paths.extend(files.map(|file| self.path.join(file.to_string())));
         }
@@ -270,7 +270,7 @@ impl Directory {
 
     /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. Refuses the directory unless
     /// it is blank, or was formatted for the same `node` and cluster (`genesis` hash) and never used.
-    pub fn make(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
+    pub fn create(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
         let may_format = |contents: &Contents| match contents {
@@ -289,13 +289,13 @@ impl Directory {
         if may_format(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
-    /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. If formatting is
+    /// Marks a directory returned by [`Directory::create`] as incomplete, until it is formatted. If formatting is
     /// interrupted, any snapshot written so far is ignored.
     pub fn begin_format(&self) -> Result<(), DirectoryError> {
         perform(formatting::mark(&self.path))
     }
 
-    /// Marks a directory returned by [`Directory::make`] as a disk that has not voted yet. The mark is written
+    /// Marks a directory returned by [`Directory::create`] as a disk that has not voted yet. The mark is written
     /// before the identity, so a crash cannot leave such a disk unmarked.
     pub fn begin_joining(&self) -> Result<(), DirectoryError> {
         perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
@@ -313,7 +313,7 @@ impl Directory {
         perform([Step::Sync(path.to_owned())])
     }
 
-    /// Formats a directory returned by [`Directory::make`]. `content` is its identity file.
+    /// Formats a directory returned by [`Directory::create`]. `content` is its identity file.
     pub fn format(&self, content: Vec<u8>) -> Result<(), DirectoryError> {
         perform(formatting::identity(&self.path, content))
     }
@@ -324,7 +324,7 @@ impl Directory {
     }
 
     /// Locks the directory, whatever it holds, in order to remove it. Fails at once if another process uses it.
-    pub fn claim(path: &Path) -> Result<Self, DirectoryError> {
+    pub fn lock_for_removal(path: &Path) -> Result<Self, DirectoryError> {
         Self::lock_within(path, Duration::ZERO)
     }
 
@@ -386,7 +386,7 @@ fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
         Contents::Blank => Err(DirectoryError::Blank(path.to_owned())),
         Contents::Foreign(found) => Err(DirectoryError::Foreign { path: path.to_owned(), found }),
         Contents::Unused(_) | Contents::Used if path.join(FORGETFUL).exists() => {
-            Err(DirectoryError::Forgotten(path.to_owned()))
+            Err(DirectoryError::UsedWithoutJournal(path.to_owned()))
         }
         Contents::Unused(_) | Contents::Used => Ok(()),
     }
@@ -401,7 +401,7 @@ fn perform(steps: impl IntoIterator<Item = Step>) -> Result<(), DirectoryError> 
 }
 
 /// Retries an action while the system lacks memory or file handles. Such errors do not indicate a disk fault.
-#[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
+#[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
 fn retry_on_shortage<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for attempt in 0_u32.. {
         match action() {
@@ -414,7 +414,7 @@ fn retry_on_shortage<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result
             result => return result,
         }
     }
-    unreachable!("it tries for ever")
+    unreachable!("the loop ends only by returning")
 }
 
 /// Whether the system lacks a resource that other processes may release.
@@ -424,15 +424,15 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 }
 
 /// Locks a file. If another process holds the lock, tries for at most `timeout`.
-#[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
+#[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
 fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
     const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-    let mut left = timeout;
+    let mut remaining = timeout;
     loop {
         match flock(lock, mode) {
-            Err(Errno::WOULDBLOCK) if !left.is_zero() => {
+            Err(Errno::WOULDBLOCK) if !remaining.is_zero() => {
                 thread::sleep(RETRY_INTERVAL);
-                left = left.saturating_sub(RETRY_INTERVAL);
+                remaining = remaining.saturating_sub(RETRY_INTERVAL);
             }
             Err(Errno::WOULDBLOCK) => break,
             result => return result.map_err(|error| unusable(&path.join(LOCK), "lock")(error.into())),
@@ -488,10 +488,10 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
         });
     }
     // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.
-    let was_interrupted = names.iter().any(|name| name == formatting::UNFINISHED);
+    let was_interrupted = names.iter().any(|name| name == formatting::TEMPORARY_IDENTITY);
     data_file.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
-    let known_names = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
+    let known_names = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
     let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
     // Segments without an identity mean a damaged node, not a blank directory.
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
@@ -516,7 +516,7 @@ impl ReadDisk for Directory {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 names => names.map_err(|error| disk_error(&error))?,
             };
-            for file in names.iter().filter_map(|name| file_named(directory, name)) {
+            for file in names.iter().filter_map(|name| parse_file_name(directory, name)) {
                 let stat = retry_on_shortage(|| self.folder.stat(file)).map_err(|error| disk_error(&error))?;
                 files.push((file, stat.st_size as u64));
             }
@@ -543,7 +543,7 @@ impl ReadDisk for Directory {
 }
 
 /// Parses a file name as printed by [`FileId`].
-fn file_named(directory: &str, name: &str) -> Option<FileId> {
+fn parse_file_name(directory: &str, name: &str) -> Option<FileId> {
     let number: u64 = name.split_once('.')?.0.parse().ok()?;
     let files = [FileId::Segment(number), FileId::Snapshot(number)];
     files.into_iter().find(|file| file.to_string() == format!("{directory}/{name}"))

@@ -11,7 +11,7 @@
 //! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
 //! unless there are so many that sending them would delay the disk operations.
 //!
-//! The loop does not know which protocols clients speak. It exchanges only the values of the [seam](crate::seam) with
+//! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side.
 
 use crate::{
@@ -81,11 +81,11 @@ pub(crate) struct EventLoop<S> {
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
-    slow: SlowLog,
+    slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
-    /// Requests that the node has refused as overloaded.
-    overloaded: u64,
+    /// Requests that the node has refused because of overload.
+    overload_refusals: u64,
     state: LoopState,
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct Resources {
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
-    pub(crate) slow: SlowLog,
+    pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
 }
 
@@ -111,12 +111,12 @@ struct LoopState {
     /// keep the memory of client payloads allocated too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
-    begun: Time,
-    unsendable: LogLimiter,
+    step_started_at: Time,
+    oversized_message_log: LogLimiter,
     /// The node has received `Input::Shutdown`.
-    stopping: bool,
+    is_stopping: bool,
     /// The node has been told that its disk refuses writes.
-    blocked: bool,
+    is_disk_blocked: bool,
 }
 
 impl<S: Service> EventLoop<S> {
@@ -127,12 +127,12 @@ impl<S: Service> EventLoop<S> {
             operations: Vec::new(),
             encoder: Encoder::default(),
             read_buffer: ReadBuffer::default(),
-            begun: Time::ZERO,
-            unsendable: LogLimiter::default(),
-            stopping: false,
-            blocked: false,
+            step_started_at: Time::ZERO,
+            oversized_message_log: LogLimiter::default(),
+            is_stopping: false,
+            is_disk_blocked: false,
         };
-        let Resources { clock, poll, timer, disk, stop, note_log, slow, host_info } = resources;
+        let Resources { clock, poll, timer, disk, stop, note_log, slow_log, host_info } = resources;
         Self {
             node,
             clock,
@@ -143,10 +143,10 @@ impl<S: Service> EventLoop<S> {
             disk,
             stop,
             note_log,
-            slow,
+            slow_log,
             host_info,
             monitor: Monitor::new(),
-            overloaded: 0,
+            overload_refusals: 0,
             state,
         }
     }
@@ -162,7 +162,7 @@ impl<S: Service> EventLoop<S> {
             self.mark_readiness(&events);
             self.collect_inputs();
             self.step_all();
-            match self.perform() {
+            match self.perform_outputs() {
                 None => {}
                 Some(End::Stopped) => {
                     self.send_last_responses(&mut events);
@@ -182,14 +182,14 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let busy = !self.state.inputs.is_empty() || self.peers.is_ready();
+        let has_pending_work = !self.state.inputs.is_empty() || self.peers.is_ready();
         let deadlines = [
             self.node.deadline().map(|(at, _)| at),
             Some(self.monitor.deadline()),
             self.peers.deadline(),
             self.clients.deadline(),
         ];
-        let timeout = if busy {
+        let timeout = if has_pending_work {
             Some(Duration::ZERO)
         } else {
             self.timer.timeout(self.clock.now(), deadlines.into_iter().flatten().min())
@@ -199,7 +199,7 @@ impl<S: Service> EventLoop<S> {
 
     fn mark_readiness(&mut self, events: &Events) {
         for event in events {
-            match Source::of(event.token()) {
+            match Source::from_token(event.token()) {
                 // Every iteration checks for disk completions and the stop flag anyway.
                 Source::Waker => {}
                 Source::Timer => self.timer.fired(),
@@ -213,7 +213,7 @@ impl<S: Service> EventLoop<S> {
     /// Collects all inputs for the node.
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
-        let LoopState { inputs, read_buffer, stopping, blocked, .. } = &mut self.state;
+        let LoopState { inputs, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
         if self.node.origin().is_waiting() {
             inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         }
@@ -221,15 +221,15 @@ impl<S: Service> EventLoop<S> {
         self.clients.receive(now, self.poll.registry(), inputs);
         // A sync may have ended during these reads. Handling its completion now lets the newly read requests join the
         // next group commit at once.
-        while let Some((op, result)) = self.disk.completed(now) {
+        while let Some((op, result)) = self.disk.next_completion(now) {
             inputs.push_back(Input::Disk { op, result });
         }
-        if self.disk.is_blocked() != *blocked {
-            *blocked = !*blocked;
-            inputs.push_back(Input::DiskBlocked { blocked: *blocked });
+        if self.disk.is_blocked() != *is_disk_blocked {
+            *is_disk_blocked = !*is_disk_blocked;
+            inputs.push_back(Input::DiskBlocked { blocked: *is_disk_blocked });
         }
-        if self.stop.load(Ordering::Acquire) && !*stopping {
-            *stopping = true;
+        if self.stop.load(Ordering::Acquire) && !*is_stopping {
+            *is_stopping = true;
             inputs.push_back(Input::Shutdown);
         }
         self.publish_status(now);
@@ -241,8 +241,8 @@ impl<S: Service> EventLoop<S> {
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let (status, service) = (self.node.status(), self.node.service());
-            let (oldest, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
-            let member = MemberStatus { status, oldest, usage, storage, unix_ns: unix_ns() };
+            let (oldest_revision, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
+            let member = MemberStatus { status, oldest_revision, usage, storage, unix_ns: unix_ns() };
             let diagnostics = (detail == Detail::Diagnostics).then(|| {
                 let (latencies, refusals) = (self.node.latencies().clone(), self.usage().refusals);
                 Box::new(Diagnostics { report: self.report(now), latencies, refusals })
@@ -254,13 +254,13 @@ impl<S: Service> EventLoop<S> {
     /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the responses exceed
     /// their budget, or if there is something to send or to write; the next iteration does the rest.
     fn step_all(&mut self) {
-        let LoopState { inputs, out, begun, .. } = &mut self.state;
+        let LoopState { inputs, out, step_started_at, .. } = &mut self.state;
         // The clock is read only once, because all inputs had arrived by this time.
-        *begun = self.clock.now();
-        let (mut seen, mut response_bytes) = (out.len(), 0);
+        *step_started_at = self.clock.now();
+        let (mut counted_outputs, mut response_bytes) = (out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
-            response_bytes += out[seen..].iter().map(response_length).sum::<usize>();
-            seen = out.len();
+            response_bytes += out[counted_outputs..].iter().map(response_length).sum::<usize>();
+            counted_outputs = out.len();
             response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
         while let Some(input) = inputs.pop_front() {
@@ -285,14 +285,14 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
-    fn perform(&mut self) -> Option<End> {
+    fn perform_outputs(&mut self) -> Option<End> {
         let now = self.clock.now();
         if let Some(end) = self.queue_outputs(now) {
             return Some(end);
         }
         self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
-        if self.clients.unsent() > DISK_FIRST_THRESHOLD {
+        if self.clients.unsent_count() > DISK_FIRST_THRESHOLD {
             self.submit_operations(now);
         }
         self.clients.flush(now, &mut self.state.inputs);
@@ -319,7 +319,7 @@ impl<S: Service> EventLoop<S> {
             commit_wait: self.monitor.commit_wait(now, report.status.applied),
             clients: connections,
             client_memory: memory,
-            refusals: self.monitor.recent(refusals),
+            refusals: self.monitor.recent_refusals(refusals),
             certificate,
             ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
@@ -329,15 +329,16 @@ impl<S: Service> EventLoop<S> {
     /// The usage of the client side, with the node's own refusals added.
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
-        usage.refusals.requests += self.overloaded;
+        usage.refusals.requests += self.overload_refusals;
         usage
     }
 
     /// Distributes the node's outputs to the connection and disk queues. Returns `Some` if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
-        self.complete_replies(now);
-        let LoopState { inputs, out, operations, encoder, begun, unsendable, .. } = &mut self.state;
+        self.extend_replies(now);
+        let LoopState { inputs, out, operations, encoder, step_started_at, oversized_message_log, .. } =
+            &mut self.state;
         let mut members_changed = false;
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
@@ -345,19 +346,19 @@ impl<S: Service> EventLoop<S> {
                 Output::Send { to, message } => match encoder.encode(&message) {
                     Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk()),
                     Err(error) => {
-                        if let Some(suppressed) = unsendable.record(now) {
+                        if let Some(suppressed) = oversized_message_log.record(now) {
                             tracing::error!(%error, suppressed, "a message of this member is too large to be sent");
                         }
                     }
                 },
                 Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
-                Output::Close { connection, .. } => self.clients.hang_up(now, connection),
+                Output::Close { connection, .. } => self.clients.close_for_node(now, connection),
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
                     self.note_log.record(now, &note, self.node.votes());
                     members_changed |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
-                        Note::Slow { .. } => self.slow.log_requests(*begun, now, &note),
+                        Note::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &note),
                         Note::Opened { .. } | Note::Entered { .. } => {
                             log_shortened_heartbeat(self.node.shortened_heartbeat());
                         }
@@ -368,7 +369,7 @@ impl<S: Service> EventLoop<S> {
                 Output::Stopped => return Some(End::Stopped),
             }
         }
-        self.slow.log_step(*begun, now);
+        self.slow_log.log_step(*step_started_at, now);
         if members_changed {
             self.update_members();
         }
@@ -376,15 +377,15 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Adds the facts that only the runtime knows to the node's reports, and counts refusals.
-    fn complete_replies(&mut self, now: Time) {
+    fn extend_replies(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
             match output {
                 Output::Reply { response: ClientResponse::Report { report, .. }, .. } => **report = self.report(now),
                 Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => match refusal {
-                    Refusal::Overloaded { .. } => self.overloaded += 1,
-                    Refusal::Full { .. } => self.monitor.confirm(&conditions::QUOTA_EXCEEDED),
-                    Refusal::Alarm(_) => self.monitor.confirm(&conditions::ALARM),
+                    Refusal::Overloaded { .. } => self.overload_refusals += 1,
+                    Refusal::Full { .. } => self.monitor.log_promptly(&conditions::QUOTA_EXCEEDED),
+                    Refusal::Alarm(_) => self.monitor.log_promptly(&conditions::ALARM),
                     _ => {}
                 },
                 _ => {}

@@ -30,14 +30,14 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of elections that are remembered. Beyond that, the exact number does not matter.
+/// Maximum number of elections that are remembered. With more of them, the exact number does not matter.
 const ELECTIONS_MAX: usize = 64;
 
 /// How often disk space and memory are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Disk space and memory as read by a background thread, at most a few seconds ago.
-pub(crate) struct Machine {
+/// Samples disk space and memory on a background thread. The latest sample is at most a few seconds old.
+pub(crate) struct UsageSampler {
     latest: Arc<Mutex<Usage>>,
     /// Dropping it ends the thread.
     _stop: Sender<()>,
@@ -49,17 +49,17 @@ struct Usage {
     memory: Utilization,
 }
 
-impl Machine {
+impl UsageSampler {
     /// Starts the thread. `data` is the data directory.
-    pub(crate) fn watch(data: &Path) -> io::Result<Self> {
+    pub(crate) fn start(data: &Path) -> io::Result<Self> {
         let latest = Arc::new(Mutex::new(Usage::default()));
-        let (_stop, ended) = channel();
-        let (shown, data) = (latest.clone(), data.to_owned());
+        let (_stop, stop_receiver) = channel();
+        let (shared_usage, data) = (latest.clone(), data.to_owned());
         let watch = move || {
             loop {
-                let now = Usage { disk: disk(&data), memory: memory() };
-                *shown.lock().unwrap_or_else(PoisonError::into_inner) = now;
-                if ended.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                let now = Usage { disk: disk_usage(&data), memory: memory_usage() };
+                *shared_usage.lock().unwrap_or_else(PoisonError::into_inner) = now;
+                if stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
             }
@@ -75,31 +75,31 @@ impl Machine {
 
 /// Facts about the machine and the configuration that a member reports to operators.
 pub(crate) struct HostInfo {
-    pub(crate) machine: Machine,
+    pub(crate) usage_sampler: UsageSampler,
     /// Whether records are synced to disk.
-    pub(crate) durable: bool,
+    pub(crate) is_durable: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
     /// The number of open files that the member needs with the maximum number of connections.
-    pub(crate) files_wanted: u64,
+    pub(crate) open_files_needed: u64,
     /// When the node was started.
-    pub(crate) started: Time,
-    pub(crate) elections: Elections,
+    pub(crate) started_at: Time,
+    pub(crate) elections: ElectionCounter,
     /// Set if the member listens for peers on a loopback address although the peers are on other machines.
-    pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
+    pub(crate) loopback_address: Arc<OnceLock<SocketAddr>>,
 }
 
 /// Counts the elections that this member takes part in after an election timeout. Such elections begin with a pre-vote.
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
 /// count.
-pub(crate) struct Elections {
+pub(crate) struct ElectionCounter {
     leader_timed_out: bool,
     /// The times of the most recent elections.
     times: VecDeque<Time>,
     total: Counter,
 }
 
-impl Elections {
+impl ElectionCounter {
     pub(crate) fn new(registry: &Registry) -> Self {
         let help = "Elections that began with an election timeout. Leadership transfers and orderly stops do not count";
         let total = registry.counter("ios_unplanned_elections_total", help);
@@ -134,21 +134,21 @@ impl Elections {
 impl HostInfo {
     /// The current facts, for a report.
     pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
-        let Usage { disk, memory } = self.machine.latest();
+        let Usage { disk, memory } = self.usage_sampler.latest();
         let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::ELECTIONS_PERIOD);
         Host {
             version: crate::VERSION.to_owned(),
-            uptime: now.since(self.started),
+            uptime: now.since(self.started_at),
             unix_ns: unix_ns(),
             recent_elections: recent.count() as u64,
             peer_addresses: self.peers.clone(),
-            durable: self.durable,
+            durable: self.is_durable,
             sync_p99: sync_times.p99(),
             disk,
             memory,
-            files: Utilization { used: self.files_wanted, limit: open_files_max() },
+            files: Utilization { used: self.open_files_needed, limit: open_files_max() },
             storage,
-            loopback: self.loopback.get().map(SocketAddr::to_string),
+            loopback: self.loopback_address.get().map(SocketAddr::to_string),
             ..Host::default()
         }
     }
@@ -164,14 +164,14 @@ pub(crate) fn check_loopback(
     peers: &BTreeMap<NodeId, String>,
     found: Arc<OnceLock<SocketAddr>>,
 ) {
-    let Some(own) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
-    let others: Vec<String> = peers.values().filter(|peer| **peer != own).cloned().collect();
+    let Some(own_address) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
+    let others: Vec<String> = peers.values().filter(|peer| **peer != own_address).cloned().collect();
     let check = move || {
         let elsewhere = others.iter().find(|other| names::resolve(other).is_ok_and(|other| !other.ip().is_loopback()));
         if let Some(other) = elsewhere {
             let port = found.get_or_init(|| address).port();
             tracing::warn!(
-                name = own, %address, other,
+                name = own_address, %address, other,
                 "other members cannot reach this one: its name stands for a loopback address on this machine. Correct \
                  /etc/hosts, or set listen_peer = \"0.0.0.0:{port}\", and listen_client likewise"
             );
@@ -184,7 +184,7 @@ pub(crate) fn check_loopback(
 }
 
 /// Used and total bytes of the file system that holds the data directory.
-fn disk(data: &Path) -> Utilization {
+fn disk_usage(data: &Path) -> Utilization {
     let Ok(system) = rustix::fs::statvfs(data) else { return Utilization::default() };
     // Space reserved for root counts as used.
     let used = system.f_blocks.saturating_sub(system.f_bavail);
@@ -206,7 +206,7 @@ pub(crate) fn declare_process_metrics(registry: &Registry) {
 }
 
 fn process_bytes(name: &str) -> u64 {
-    number(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
+    number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
 /// Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. Counting thousands of entries would delay
@@ -226,7 +226,7 @@ fn open_files_max() -> u64 {
 /// The memory that this process may use, in bytes: the limit of its control group, or the memory of the machine.
 /// `u64::MAX` if neither can be read.
 pub fn memory_limit() -> u64 {
-    match memory().limit {
+    match memory_usage().limit {
         0 => u64::MAX,
         limit => limit,
     }
@@ -234,11 +234,11 @@ pub fn memory_limit() -> u64 {
 
 /// The memory in use and its limit, for the machine or for a control group of this process, whichever has the lowest
 /// limit. Page cache does not count as used, because the system reclaims it on demand.
-fn memory() -> Utilization {
+fn memory_usage() -> Utilization {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let text = read("/proc/meminfo");
-    let machine = number(&text, "MemTotal:")
-        .zip(number(&text, "MemAvailable:"))
+    let machine = number_after(&text, "MemTotal:")
+        .zip(number_after(&text, "MemAvailable:"))
         .map(|(total, available)| Utilization { used: total.saturating_sub(available) << 10, limit: total << 10 });
     let group = group_memory(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
     machine.into_iter().chain(group).min_by_key(|memory| memory.limit).unwrap_or_default()
@@ -257,7 +257,10 @@ fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
         };
         let of_group = |group: &Path| {
             let read = |name| fs::read_to_string(root.join(group).join(name)).ok();
-            Some(Utilization { limit: read(limit)?.trim().parse().ok()?, used: number(&read("memory.stat")?, used)? })
+            Some(Utilization {
+                limit: read(limit)?.trim().parse().ok()?,
+                used: number_after(&read("memory.stat")?, used)?,
+            })
         };
         Path::new(group.trim_start_matches('/')).ancestors().filter_map(of_group).min_by_key(|memory| memory.limit)
     };
@@ -265,7 +268,7 @@ fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
 }
 
 /// The number after `name` in a text such as `/proc/meminfo`, which has a name and a number in each line.
-fn number(text: &str, name: &str) -> Option<u64> {
+fn number_after(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
 }
@@ -278,13 +281,13 @@ mod tests {
     #[test]
     fn reported_facts_are_plausible() {
         let mut host_info = HostInfo {
-            machine: Machine::watch(&std::env::temp_dir()).unwrap(),
-            durable: true,
+            usage_sampler: UsageSampler::start(&std::env::temp_dir()).unwrap(),
+            is_durable: true,
             peers: BTreeMap::new(),
-            files_wanted: 20,
-            started: Time(5),
-            elections: Elections::new(&Registry::default()),
-            loopback: Arc::default(),
+            open_files_needed: 20,
+            started_at: Time(5),
+            elections: ElectionCounter::new(&Registry::default()),
+            loopback_address: Arc::default(),
         };
         let late = Time::ZERO + Host::ELECTIONS_PERIOD;
         [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
@@ -331,6 +334,6 @@ mod tests {
     #[test]
     fn numbers_are_found_by_name() {
         let text = "MemTotal:        8130568 kB\nMemAvailable:    12 kB\n";
-        assert_eq!((number(text, "MemAvailable:"), number(text, "MemFree:")), (Some(12), None));
+        assert_eq!((number_after(text, "MemAvailable:"), number_after(text, "MemFree:")), (Some(12), None));
     }
 }

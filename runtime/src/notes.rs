@@ -47,17 +47,17 @@ kinds! {
     Executed "executed",
     Repeated "repeated",
     Expired "expired",
-    ReadNoted "read_noted",
+    ReadQueued "read_noted",
     QuorumReadConfirmed "quorum_read_confirmed",
     LeaseRead "lease_read",
-    LeaseLapsed "lease_lapsed",
+    LeaseExpired "lease_lapsed",
     Repaired "repaired",
     Whole "repair_complete",
     DiskFull "disk_full",
     Fetching "fetching",
     Retransmitted "retransmitted",
-    ForwardTaken "forward_taken",
-    ForwardPlaced "forward_proposed",
+    ForwardQueued "forward_taken",
+    ForwardProposed "forward_proposed",
     Widened "widened",
     Reassigned "reassigned",
     Shed "shed",
@@ -67,7 +67,7 @@ kinds! {
     Restored "restored",
     Receiving "receiving",
     Installed "installed",
-    TransferGivenUp "transfer_given_up",
+    TransferAborted "transfer_given_up",
     StateDiffers "state_differs",
     Suggested "suggested",
     Entered "epoch_entered",
@@ -94,7 +94,7 @@ pub(crate) struct NoteLog {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
     /// One limiter per event kind and affected member, so the number of limiters is bounded.
-    limits: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
+    limiters: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
 impl NoteLog {
@@ -108,7 +108,7 @@ impl NoteLog {
         declare(Kind::StateDiffers, "ios_state_mismatches_total", help);
         let help = "Writes refused because of overload: the queue was too long, or they timed out in it";
         declare(Kind::Shed, "ios_requests_shed_total", help);
-        Self { counts, limits: BTreeMap::new() }
+        Self { counts, limiters: BTreeMap::new() }
     }
 
     /// The counts that are not zero, as `name=count name=count`.
@@ -131,7 +131,7 @@ impl NoteLog {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let limiter = self.limits.entry((kind, member)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
+        let limiter = self.limiters.entry((kind, member)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
         if let Some(suppressed) = limiter.record(now) {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
@@ -155,10 +155,10 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Repaired { .. }
         | Note::Fetching { .. }
         | Note::SnapshotBegun { .. }
-        | Note::TransferGivenUp { .. }
+        | Note::TransferAborted { .. }
         | Note::Retransmitted { .. }
-        | Note::ForwardTaken { .. }
-        | Note::ForwardPlaced { .. }
+        | Note::ForwardQueued { .. }
+        | Note::ForwardProposed { .. }
         | Note::Widened { .. }
         | Note::Suggested { .. }
         | Note::Expired { .. }
@@ -171,11 +171,11 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Committed { .. }
         | Note::Applied { .. }
         | Note::Executed { .. }
-        | Note::ReadNoted { .. }
+        | Note::ReadQueued { .. }
         | Note::QuorumReadConfirmed { .. }
         | Note::ReadIndexAnswered { .. }
         | Note::LeaseRead { .. }
-        | Note::LeaseLapsed { .. } => tracing::trace!(?note),
+        | Note::LeaseExpired { .. } => tracing::trace!(?note),
         _ => return false,
     }
     true
@@ -190,7 +190,7 @@ fn log(note: &Note, votes: bool) {
             }
         }
         Note::Bootstrapped { cluster } if !votes => {
-            tracing::info!(%cluster, "joined the cluster, without a vote so far")
+            tracing::info!(%cluster, "joined the cluster, as a learner")
         }
         Note::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
         Note::Verified { peer, incarnation } => tracing::info!(%peer, %incarnation, "connected to peer"),
@@ -235,7 +235,7 @@ mod tests {
             log.record(Time(1) + Span::millis(ms), &Note::Ignored(Ignored::Stranger), true);
         }
         log.record(Time(1) + Span::secs(5), &refused(2), true);
-        let suppressed: Vec<u64> = log.limits.values().map(LogLimiter::suppressed).collect();
+        let suppressed: Vec<u64> = log.limiters.values().map(LogLimiter::suppressed).collect();
         assert_eq!(suppressed, [1989, 0]);
     }
 

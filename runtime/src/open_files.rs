@@ -3,16 +3,16 @@
 use crate::clients::{ClientLimits, SURPLUS_MAX};
 
 /// Open files reserved for the data directory, links to peers, and tools that inspect the process.
-const RESERVED: usize = 256;
+const RESERVED_FILES: usize = 256;
 
 /// The number of open files that the member needs with the maximum number of connections.
 pub(crate) fn needed(limits: ClientLimits) -> u64 {
-    (limits.connections + SURPLUS_MAX + RESERVED) as u64
+    (limits.connections + SURPLUS_MAX + RESERVED_FILES) as u64
 }
 
 /// Raises the limit of open files to what `limits` requires, as far as the system allows. If that is not enough, fewer
 /// clients are accepted, so that peers, disk and operators still have enough open files.
-pub(crate) fn fit(limits: ClientLimits) -> ClientLimits {
+pub(crate) fn fit_client_limits(limits: ClientLimits) -> ClientLimits {
     let open_files = raise_file_limit(needed(limits));
     let connections = open_files.map_or(limits.connections, |open_files| connections_within(limits, open_files));
     if connections < limits.connections {

@@ -53,22 +53,26 @@ pub(crate) fn serve_meanwhile<T: Send>(
     waker: &Waker,
     work: impl FnOnce(&Opening<'_>) -> T + Send,
 ) -> io::Result<T> {
-    let (listeners, added) = channel();
+    let (listeners, new_listeners) = channel();
     thread::scope(|scope| {
         let work = move || work(&Opening { listeners, waker });
         let thread = thread::Builder::new().name("opening".to_owned()).spawn_scoped(scope, work)?;
-        let served = serve(clients, poll, &added);
+        let served = serve(clients, poll, &new_listeners);
         let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         served.map(|()| result)
     })
 }
 
-fn serve(clients: &mut Clients, poll: &mut Poll, added: &Receiver<Option<(Listener, Scope)>>) -> io::Result<()> {
+fn serve(
+    clients: &mut Clients,
+    poll: &mut Poll,
+    new_listeners: &Receiver<Option<(Listener, Scope)>>,
+) -> io::Result<()> {
     let (mut clock, mut events) = (Clock::default(), Events::with_capacity(64));
     // This queue stays empty, because no request is admitted.
     let mut inputs = VecDeque::new();
     loop {
-        for message in added.try_iter() {
+        for message in new_listeners.try_iter() {
             let Some((listener, scope)) = message else { return Ok(()) };
             clients.listen(listener, scope, poll.registry())?;
         }
@@ -80,6 +84,6 @@ fn serve(clients: &mut Clients, poll: &mut Poll, added: &Receiver<Option<(Listen
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             result => result?,
         }
-        events.iter().for_each(|event| clients.ready(Source::of(event.token()), event));
+        events.iter().for_each(|event| clients.ready(Source::from_token(event.token()), event));
     }
 }

@@ -1,8 +1,8 @@
 //! The values that pass between the event loop and the client side, which owns the connections and their protocols.
 //!
 //! ```text
-//! client side --> Input::{Client, Flow, Gone}, ClientUsage --> event loop
-//! client side <-- Output::{Reply, Close}, NodeStatus       <-- event loop
+//! client side --> Input::{Client, FlowControl, ClientClosed}, ClientUsage --> event loop
+//! client side <-- Output::{Reply, Close}, NodeStatus                      <-- event loop
 //! ```
 //! Neither side borrows from the other, so the client side can run on another thread or in a simulator. A status must
 //! be at least as recent as the replies that were delivered before it.

@@ -5,7 +5,7 @@ use crate::{
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
     event_loop::{End, EventLoop, Resources},
-    host_info::{self, Elections, HostInfo, Machine},
+    host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
     links::peers::Peers,
     metrics::Registry,
@@ -22,7 +22,7 @@ use iosdb_core::{
     journal,
     service::{self, Service},
 };
-use iosdb_gateway::{Gateway, Limits, Scope, browsers::Names};
+use iosdb_gateway::{Gateway, Limits, Scope, browsers::AllowedHosts};
 use iosdb_net::{
     BoundSocket, ListenError, Listener, Timer,
     clock::{Clock, unix_ns},
@@ -43,7 +43,7 @@ use std::{
 };
 
 /// The warning for an address that has no TLS and that other machines can reach.
-const UNENCRYPTED: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
+const UNENCRYPTED_WARNING: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
 
 /// The settings of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -114,7 +114,7 @@ impl fmt::Display for ServerError {
             Self::Directory(error) => error.fmt(f),
             Self::Open { data, error } => write!(f, "data directory {}: {error}", data.display()),
             Self::Listen(error) => error.fmt(f),
-            Self::Tls(bad) => write!(f, "the `etcd` address cannot speak TLS: {bad}"),
+            Self::Tls(bad) => write!(f, "the `etcd` address cannot serve TLS: {bad}"),
             Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
             Self::System { operation, error } => write!(f, "cannot {operation}: {error}"),
         }
@@ -178,14 +178,14 @@ impl Server {
             drop(directory);
             end
         });
-        let thread = thread.map_err(system("start a node's thread"))?;
+        let thread = thread.map_err(system_error("start a node's thread"))?;
         match result.recv() {
             Ok(Ok(stopper)) => Ok(Self { thread, stopper }),
             Ok(Err(error)) => {
                 let _ = thread.join();
                 Err(error)
             }
-            Err(_) => std::panic::resume_unwind(thread.join().expect_err("it ends without a result only by a panic")),
+            Err(_) => std::panic::resume_unwind(thread.join().expect_err("only a panic ends the thread early")),
         }
     }
 
@@ -205,60 +205,69 @@ fn open<S: Service + Send>(
     service: S,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
-    let limits = open_files::fit(config.limits);
+    let limits = open_files::fit_client_limits(config.limits);
     Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
     let certificates = watch_certificates(config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
     let mut clock = Clock::default();
     let (mut poll, waker) = new_poll()?;
-    let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system("make a timer"))?;
-    let seed = random().map_err(system("draw a random number"))? as u64;
+    let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system_error("create a timer"))?;
+    let seed = random().map_err(system_error("generate a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
     let mut clients = new_client_side(config, limits, !seed, &metrics);
     let is_unpersisted = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
-        machine: Machine::watch(&config.data).map_err(system("start a thread"))?,
-        durable: !is_unpersisted && config.persistence != Persistence::None,
+        usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
+        is_durable: !is_unpersisted && config.persistence != Persistence::None,
         peers: config.peers.clone(),
-        files_wanted: open_files::needed(config.limits),
-        started: clock.now(),
-        elections: Elections::new(&metrics),
-        loopback: Arc::default(),
+        open_files_needed: open_files::needed(config.limits),
+        started_at: clock.now(),
+        elections: ElectionCounter::new(&metrics),
+        loopback_address: Arc::default(),
     };
     let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(&config.clients, opening)?;
         let sockets = bind_peer_and_etcd(config)?;
         Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
     });
-    let (node, (peers, etcd)) = opened.map_err(system("serve health checks"))??;
+    let (node, (peers, etcd)) = opened.map_err(system_error("serve health checks"))??;
     if config.listen_peers.is_none() {
-        host_info::check_loopback(config.node, peers.address, &config.peers, host_info.loopback.clone());
+        host_info::check_loopback(config.node, peers.address, &config.peers, host_info.loopback_address.clone());
     }
     if is_unpersisted {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = peers.listen(UNENCRYPTED)?;
+    let listener = peers.listen(UNENCRYPTED_WARNING)?;
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
-    registered.map_err(system("poll a listening socket"))?;
+    registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = etcd {
-        let listener = etcd.listen(certificates.as_ref().map_or(UNENCRYPTED, Certificates::risk))?;
+        let listener =
+            etcd.listen(certificates.as_ref().map_or(UNENCRYPTED_WARNING, Certificates::security_warning))?;
         let registered = clients.listen(listener.with_tls(certificates), Scope::Full, poll.registry());
-        registered.map_err(system("poll a listening socket"))?;
+        registered.map_err(system_error("poll a listening socket"))?;
     }
     clients.open();
-    let disk =
-        Disk::start(&mut directory, config.persistence, &waker, &metrics).map_err(system("start a disk thread"))?;
-    let slow = SlowLog::new(config.options.slow_request);
-    let resources =
-        Resources { clock, poll, timer, disk, stop: stop.clone(), note_log: NoteLog::new(&metrics), slow, host_info };
+    let disk = Disk::start(&mut directory, config.persistence, &waker, &metrics)
+        .map_err(system_error("start a disk thread"))?;
+    let slow_log = SlowLog::new(config.options.slow_request);
+    let resources = Resources {
+        clock,
+        poll,
+        timer,
+        disk,
+        stop: stop.clone(),
+        note_log: NoteLog::new(&metrics),
+        slow_log,
+        host_info,
+    };
     Ok((EventLoop::new(node, peers, clients, resources), directory, waker))
 }
 
 fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
-    let poll = Poll::new().map_err(system("make a poll"))?;
-    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system("make a waker"))?;
+    let poll = Poll::new().map_err(system_error("create a poll"))?;
+    let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system_error("create a waker"))?;
     Ok((poll, Arc::new(waker)))
 }
 
@@ -268,8 +277,8 @@ fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metri
     let announced = config.options.addresses.values().flat_map(Addresses::iter);
     let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let gateway = Gateway::new(scheme, Limits { reply: limits.reply_max(), ..Limits::default() }, seed);
-    let gateway = gateway.with_names(Names::of(names)).with_version(config.etcd_version);
+    let gateway = Gateway::new(scheme, Limits { reply_bytes_max: limits.reply_max(), ..Limits::default() }, seed);
+    let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
     let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
     Clients::new(limits, gateway, router, metrics)
 }
@@ -281,9 +290,9 @@ fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<()
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
     }
     if let Some(address) = &ports.http {
-        opening.serve(Listener::bind(address, "HTTP")?.listen(UNENCRYPTED)?, Scope::Full);
+        opening.serve(Listener::bind(address, "HTTP")?.listen(UNENCRYPTED_WARNING)?, Scope::Full);
     }
-    opening.serve(Listener::bind(&ports.client, "clients")?.listen(UNENCRYPTED)?, Scope::Full);
+    opening.serve(Listener::bind(&ports.client, "clients")?.listen(UNENCRYPTED_WARNING)?, Scope::Full);
     Ok(())
 }
 
@@ -320,9 +329,10 @@ fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, Ser
 /// but not ready, so that an orchestrator does not kill it.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
-    let mut clients = new_client_side(config, open_files::fit(config.limits), 0, &Registry::default());
+    let mut clients = new_client_side(config, open_files::fit_client_limits(config.limits), 0, &Registry::default());
     let work = |opening: &Opening<'_>| listen_while_opening(&config.clients, opening).map(|()| work());
-    Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system("serve health checks"))??)
+    Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work)
+        .map_err(system_error("serve health checks"))??)
 }
 
 /// Reads the state from the data directory.
@@ -359,8 +369,8 @@ fn open_node<S: Service>(
 /// Formats a blank data directory for a member of a new cluster. It is safe to repeat this after an interrupted
 /// attempt, as long as the directory was formatted for the same member and never used.
 pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
-    let directory = Directory::make(data, node, configuration.genesis_hash()).map_err(ServerError::Directory)?;
-    let nonce = DiskNonce(random().map_err(system("draw a random number"))?);
+    let directory = Directory::create(data, node, configuration.genesis_hash()).map_err(ServerError::Directory)?;
+    let nonce = DiskNonce(random().map_err(system_error("generate a random number"))?);
     perform(&directory, None, journal::format(node, nonce, configuration))
 }
 
@@ -372,7 +382,7 @@ pub fn format_to_join(
     configured: &Configuration,
     roster: &Roster,
 ) -> Result<(), ServerError> {
-    let refused = |why: String| system("join the cluster")(io::Error::other(why));
+    let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
     let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
     let (theirs, ours) = (&genesis.draft().application, &configured.draft().application);
     if theirs != ours {
@@ -380,11 +390,13 @@ pub fn format_to_join(
             "it runs the application {theirs}, and not {ours}; use the ios.toml of its members"
         )));
     }
-    let bootstrapped = roster.bootstrapped.clone().ok_or_else(|| refused("it has never been complete".to_owned()))?;
-    let (hash, random) = (bootstrapped.genesis, random().map_err(system("draw a random number"))?);
+    let bootstrapped =
+        roster.bootstrapped.clone().ok_or_else(|| refused("it has not finished its bootstrap".to_owned()))?;
+    let (hash, random) = (bootstrapped.genesis, random().map_err(system_error("generate a random number"))?);
     let actions = journal::format_to_join(node, random, &genesis, bootstrapped);
-    let actions = actions.ok_or_else(|| refused("it reports a first configuration that is not its own".to_owned()))?;
-    let directory = Directory::make(data, node, hash).map_err(ServerError::Directory)?;
+    let actions =
+        actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
+    let directory = Directory::create(data, node, hash).map_err(ServerError::Directory)?;
     directory.record_genesis(&genesis).map_err(ServerError::Directory)?;
     directory.begin_joining().map_err(ServerError::Directory)?;
     perform(&directory, None, actions)
@@ -399,15 +411,15 @@ pub fn restore<S: Service>(
     state: service::Machine<S>,
     leases: RestoredLeases,
 ) -> Result<Origin, ServerError> {
-    let random = random().map_err(system("draw a random number"))? as u64;
+    let random = random().map_err(system_error("generate a random number"))? as u64;
     let restoration = Restoration::new(node, configuration, state, leases, random);
-    let revision_overflow = || io::Error::other("its revision is too high to count on");
-    let restoration = restoration.ok_or_else(revision_overflow).map_err(system("restore this backup"))?;
+    let revision_overflow = || io::Error::other("its revision is so high that later revisions would overflow");
+    let restoration = restoration.ok_or_else(revision_overflow).map_err(system_error("restore this backup"))?;
     let origin = restoration.state().origin();
-    let genesis = restoration.identity().expect("it has not ended").genesis;
-    let directory = Directory::make(data, node, genesis).map_err(ServerError::Directory)?;
+    let genesis = restoration.identity().expect("the restoration has not run yet").genesis;
+    let directory = Directory::create(data, node, genesis).map_err(ServerError::Directory)?;
     directory.begin_format().map_err(ServerError::Directory)?;
-    let files = Files::new(data, Persistence::Dsync).map_err(system("open the data directory"))?;
+    let files = Files::new(data, Persistence::Dsync).map_err(system_error("open the data directory"))?;
     perform(&directory, Some(&files), restoration).map(|()| origin)
 }
 
@@ -416,8 +428,9 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
     let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
     clock_number(highest, now).is_none().then(|| {
         format!(
-            "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. They still \
-             continue above it, but may repeat those of another restore. Check the clock before the cluster starts",
+            "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. New revisions \
+             still continue above the backup, but may repeat those of another restore. Check the clock before the \
+             cluster starts",
             iosdb_store::files::backup::utc(now)
         )
     })
@@ -438,7 +451,7 @@ pub fn write_for_owner(
     data: &Path,
     write: impl FnOnce() -> Result<(), ServerError>,
 ) -> Result<Option<Owner>, ServerError> {
-    let owner = Owner::other_than_root(data);
+    let owner = Owner::to_preserve_as_root(data);
     let written = write();
     let chowned = owner.map_or(Ok(()), |owner| owner.chown_directory(data)).map_err(ServerError::Directory);
     written.and(chowned).map(|()| owner)
@@ -459,7 +472,7 @@ fn perform(
                 directory.format(content).map_err(ServerError::Directory)?;
             }
             (action, Some(files)) => {
-                files.try_perform(&action).map_err(system("write the snapshot"))?;
+                files.try_perform(&action).map_err(system_error("write the snapshot"))?;
             }
             (action, None) => unreachable!("{action} does not belong to an empty directory"),
         }
@@ -467,6 +480,6 @@ fn perform(
     Ok(())
 }
 
-fn system(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {
+fn system_error(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {
     move |error| ServerError::System { operation, error }
 }

@@ -28,7 +28,7 @@ impl Source {
         })
     }
 
-    pub(crate) fn of(token: Token) -> Self {
+    pub(crate) fn from_token(token: Token) -> Self {
         match token.0 as u64 {
             0 => Source::Waker,
             1 => Source::Timer,
@@ -49,7 +49,7 @@ mod tests {
         let connections = [0, 1, 2, 1 << 40].map(|number| [Source::Peer(number), Source::Client(ConnectionId(number))]);
         let others = [Source::Waker, Source::Timer, Source::PeerListener, Source::ClientListener];
         for source in others.into_iter().chain(connections.concat()) {
-            assert_eq!(Source::of(source.token()), source);
+            assert_eq!(Source::from_token(source.token()), source);
         }
     }
 }

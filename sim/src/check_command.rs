@@ -8,11 +8,11 @@ use iosdb_checker::{
         History,
         foreign::{self, Format, Model},
     },
-    narrow, picture,
+    picture, shrink_contradiction,
 };
 use iosdb_sim::{
     Counter, Oracle,
-    internals::{run_caught, world},
+    internals::{run_catching_panics, world},
 };
 use std::path::PathBuf;
 
@@ -36,13 +36,13 @@ pub struct CheckArgs {
 
 /// The number of files with each verdict.
 #[derive(Default)]
-pub struct Checked {
+pub struct VerdictCounts {
     pub illegal: usize,
     pub undecided: usize,
 }
 
 /// Checks every file. All files are read first, so that a misspelt name is reported before any check.
-pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
+pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     if args.seed.seed.is_some() {
         return check_seed(&args.seed, print);
     }
@@ -58,11 +58,11 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
         let read = foreign::read(&text, args.format, args.model);
         histories.push(read.map_err(|error| format!("{name}: {error}"))?);
     }
-    let mut checked = Checked::default();
+    let mut counts = VerdictCounts::default();
     for (file, (history, model)) in args.files.iter().zip(&histories) {
         let (verdict, micros) = decide_timed(history);
-        checked.illegal += usize::from(matches!(verdict, Verdict::Illegal(_)));
-        checked.undecided += usize::from(matches!(verdict, Verdict::Unknown { .. }));
+        counts.illegal += usize::from(matches!(verdict, Verdict::Illegal(_)));
+        counts.undecided += usize::from(matches!(verdict, Verdict::Unknown { .. }));
         let name = file.display().to_string();
         print(&if args.json {
             json_report(&name, *model, history, &verdict, micros)
@@ -70,25 +70,25 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
             text_report(&name, *model, history, &verdict, micros)
         });
     }
-    Ok(checked)
+    Ok(counts)
 }
 
 /// Runs a seed and reports its linearizability verdict. Every run ends with that check, unless another violation ends
 /// the run first.
-fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
+fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     let (name, scenario) = seed.load(None)?;
-    let outcome = run_caught(&mut world::run, &scenario);
+    let outcome = run_catching_panics(&mut world::run, &scenario);
     let is_decided = outcome.checks.get(Oracle::Linearizability) > 0 && outcome.counters.get(Counter::Undecided) == 0;
-    let (verdict, checked) = match &outcome.violation {
+    let (verdict, counts) = match &outcome.violation {
         Some(violation) if violation.oracle == Oracle::Linearizability => {
-            ("illegal", Checked { illegal: 1, undecided: 0 })
+            ("illegal", VerdictCounts { illegal: 1, undecided: 0 })
         }
-        None if is_decided => ("ok", Checked::default()),
-        _ => ("undecided", Checked { illegal: 0, undecided: 1 }),
+        None if is_decided => ("ok", VerdictCounts::default()),
+        _ => ("undecided", VerdictCounts { illegal: 0, undecided: 1 }),
     };
     let violation = outcome.violation.map_or(String::new(), |violation| format!("  VIOLATION of {violation}\n"));
     print(&format!("{name}: {verdict} ({} operations)\n{violation}", outcome.operations));
-    Ok(checked)
+    Ok(counts)
 }
 
 #[expect(clippy::disallowed_types, reason = "how long a verdict took is real time; no verdict depends on it")]
@@ -98,7 +98,7 @@ fn decide_timed(history: &History) -> (Verdict, u128) {
     let micros = began.elapsed().as_micros();
     match verdict {
         // Narrowing a contradiction down takes time, but makes the result easier for people to read.
-        Verdict::Illegal(illegal) => (Verdict::Illegal(narrow(history, illegal)), micros),
+        Verdict::Illegal(illegal) => (Verdict::Illegal(shrink_contradiction(history, illegal)), micros),
         verdict => (verdict, micros),
     }
 }

@@ -6,7 +6,7 @@ use iosdb_core::Span;
 use iosdb_sim::{
     Trail,
     internals::{
-        diagram::{SHOWN_MAX, Window, diagram, diagram_of_steps, html},
+        diagram::{SHOWN_EVENTS_MAX, Window, diagram, diagram_of_steps, html},
         explore::{Program, is_trail},
         world::World,
     },
@@ -30,14 +30,14 @@ pub struct DiagramArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to: Option<u64>,
     /// Show at most the last N events
-    #[arg(long, value_name = "N", default_value_t = SHOWN_MAX,
+    #[arg(long, value_name = "N", default_value_t = SHOWN_EVENTS_MAX,
         value_parser = |text: &str| text.parse::<usize>().ok().filter(|most| *most > 0).ok_or("a number above 0"))]
     most: usize,
 }
 
 /// Runs the scenario and writes its page. Returns the text to print.
 pub fn draw(args: &DiagramArgs) -> Result<String, String> {
-    let window = Window { from: args.from, to: args.to.unwrap_or(u64::MAX), most: args.most };
+    let window = Window { from: args.from, to: args.to.unwrap_or(u64::MAX), events_max: args.most };
     if window.from > window.to {
         return Err("--from is later than --to".into());
     }

@@ -31,7 +31,7 @@ fn usage() -> Usage {
         std::fs::read_to_string(file).ok()?.split_whitespace().nth(position)?.parse().ok()
     };
     let pages = read_field("/proc/self/statm", 1);
-    Usage { processor: read_field("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE_BYTES) }
+    Usage { cpu_nanos: read_field("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE_BYTES) }
 }
 
 /// The page size in bytes, assumed for every machine that runs this. `statm` counts in pages.

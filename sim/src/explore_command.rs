@@ -5,7 +5,7 @@ use clap::Args;
 use iosdb_sim::{
     Bounds, Trail,
     internals::{
-        explore::{Explored, Limits, Program, Replayed, Setup, Verdict, explore, parsed},
+        explore::{Explored, Limits, Program, Replayed, Setup, Verdict, explore, parse_scenario_lines},
         scenario::{Cluster, Expect},
     },
 };
@@ -30,7 +30,7 @@ pub struct ExploreArgs {
     /// Replace the last member by a new one at index 1, with window 1. --indexes then counts the entries after that
     #[arg(long, conflicts_with = "crashes")]
     change: bool,
-    /// Search the set-ups of the gate: 3 views without a crash, 2 views with one, then 1 view with a change
+    /// Run the searches of the CI gate: 3 views without a crash, 2 views with one, then 1 view with a membership change
     #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "change", "cluster"])]
     gate: bool,
     /// Settings of the cluster, as in a scenario file, for example "nodes=5 quorum=fixed:1 delegate=1"
@@ -48,7 +48,7 @@ pub struct ExploreArgs {
     /// Where to save the steps that break a property
     #[arg(short, long, value_name = "FILE", default_value = "scenarios/failing/explored.steps")]
     output: PathBuf,
-    /// Run the steps in this file instead, and say what they do
+    /// Replay the steps in this file instead of searching, and print their trace
     #[arg(long, value_name = "FILE", conflicts_with = "gate")]
     replay: Option<PathBuf>,
 }
@@ -65,13 +65,13 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
     match &args.replay {
         Some(file) => replay(file),
         None => {
-            let cluster = parsed(&format!("cluster {}", args.cluster))?.cluster;
+            let cluster = parse_scenario_lines(&format!("cluster {}", args.cluster))?.cluster;
             let requested = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
             let requested = if args.gate { GATE.to_vec() } else { Vec::from([(requested, args.change)]) };
             let setups: Vec<Setup> =
                 requested.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
             if setups.is_empty() {
-                return Err("a change needs a leader; allow at least one election with --views".into());
+                return Err("a membership change needs a leader; allow at least one election with --views".into());
             }
             let limit = args.limit.map(|limit| limit / setups.len() as u32);
             let mut code = EXIT_OK;
@@ -101,10 +101,12 @@ fn search(args: &ExploreArgs, setup: &Setup, time: Option<Duration>) -> Result<u
     let Explored { report, verdict } = explore(setup, Limits { states: args.most * 1_000_000, time, jobs })?;
     print(&report.to_string());
     let (finding, trail) = match verdict {
-        Verdict::Broken(finding, trail) => (finding, trail),
-        Verdict::Holds { pairs, forgotten, seconds } => {
-            print(&format!("  checked: {pairs} merged pairs, {forgotten} forgotten messages; {seconds:.1} s\n"));
-            return Ok(if report.left == 0 { EXIT_OK } else { EXIT_INCOMPLETE });
+        Verdict::Violated(finding, trail) => (finding, trail),
+        Verdict::Holds { merged_pairs, pruned_messages, seconds } => {
+            print(&format!(
+                "  checked: {merged_pairs} merged pairs, {pruned_messages} forgotten messages; {seconds:.1} s\n"
+            ));
+            return Ok(if report.unexpanded_states == 0 { EXIT_OK } else { EXIT_INCOMPLETE });
         }
     };
     print(&format!("VIOLATION of {}: {}\n{trail}", finding.0, finding.1));

@@ -3,7 +3,7 @@
 use crate::report::ViolationRecord;
 use iosdb_sim::{
     FailedRun, Oracle,
-    internals::{BUDGET, Profile, shrink, world::World},
+    internals::{Profile, SHRINK_BUDGET_EVENTS, shrink, world::World},
 };
 use std::{
     collections::BTreeSet,
@@ -21,14 +21,14 @@ pub struct FailureSaver {
     /// How many more failures may be shrunk.
     shrinks_left: usize,
     /// The properties for which a failure was shrunk.
-    seen: BTreeSet<(Oracle, String)>,
+    shrunk_properties: BTreeSet<(Oracle, String)>,
 }
 
 impl FailureSaver {
     /// Saves the failures of `profile` in `folder`, and shrinks them if `should_shrink` is set.
     pub fn new(folder: &Path, profile: Profile, should_shrink: bool) -> Self {
         let shrinks_left = if should_shrink { SHRUNK_MAX } else { 0 };
-        Self { folder: folder.to_path_buf(), profile, shrinks_left, seen: BTreeSet::new() }
+        Self { folder: folder.to_path_buf(), profile, shrinks_left, shrunk_properties: BTreeSet::new() }
     }
 
     pub fn save(&mut self, failure: &FailedRun) -> Result<ViolationRecord, String> {
@@ -38,7 +38,7 @@ impl FailureSaver {
         let file = self.folder.join(format!("{name}.ios"));
         write(&file, &scenario.with_story(&format!("Found by {found_by}: {violation}")))?;
         let mut small = None;
-        if self.shrinks_left > 0 && self.seen.insert((violation.oracle, violation.property())) {
+        if self.shrinks_left > 0 && self.shrunk_properties.insert((violation.oracle, violation.property())) {
             self.shrinks_left -= 1;
             small = save_shrunk(&self.folder.join(format!("{name}.small.ios")), failure)?;
         }
@@ -49,7 +49,7 @@ impl FailureSaver {
 
 fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
     // A failure that shows only when two runs are compared (nondeterminism) cannot be shrunk.
-    let Some(shrunk) = shrink(&failure.scenario, BUDGET, &mut World::default()) else { return Ok(None) };
+    let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut World::default()) else { return Ok(None) };
     write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;
     Ok(Some(file.to_path_buf()))
 }

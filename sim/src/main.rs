@@ -28,7 +28,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
-        CounterKind, Profile, against_expectation, coverage, first_ineffective_line, generate, narrate, run_caught,
+        CounterKind, Profile, coverage, expectation_mismatch, first_ineffective_line, generate, narrate,
+        run_catching_panics,
         scenario::parse,
         world::{self, World},
     },
@@ -63,7 +64,7 @@ struct Cli {
 enum Command {
     /// Run scenario files; succeeds if each ends as it expects and every line of its plan had an effect
     Replay {
-        /// The scenario files to run. With another seed than their own, lines of their plans may have no effect
+        /// The scenario files to run. With --seed, lines of their plans are allowed to have no effect
         #[arg(required_unless_present = "seed")]
         files: Vec<PathBuf>,
         #[command(flatten)]
@@ -86,7 +87,7 @@ enum Command {
         /// The seed of the scenario
         #[arg(value_parser = parse::seed, required_unless_present = "named_seed")]
         seed: Option<u64>,
-        /// The same, as other commands take it
+        /// The seed, given as an option instead of an argument
         #[arg(long = "seed", value_name = "N", value_parser = parse::seed, conflicts_with = "seed")]
         named_seed: Option<u64>,
         /// The kind of cluster: swarm, beyond, calm, perf or overload
@@ -181,7 +182,7 @@ fn progress_bar(total: u64) -> ProgressBar {
 }
 
 fn json(summary: &Summary) -> String {
-    serde_json::to_string(summary).expect("a summary has no keys but strings") + "\n"
+    serde_json::to_string(summary).expect("all keys of a summary are strings") + "\n"
 }
 
 fn read(file: &Path) -> Result<Scenario, String> {
@@ -197,9 +198,9 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     };
     let mut code = EXIT_OK;
     for (name, scenario) in scenarios {
-        let outcome = run_caught(&mut world::run, &scenario);
+        let outcome = run_catching_panics(&mut world::run, &scenario);
         let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
-        let mismatch = against_expectation(&scenario, &outcome).or_else(ineffective_line);
+        let mismatch = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line);
         let verdict = mismatch.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
         if let (Some(violation), None) = (&outcome.violation, &mismatch) {
@@ -253,7 +254,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&story.text);
         story.outcome
     };
-    let as_expected = against_expectation(&scenario, &outcome).is_none();
+    let as_expected = expectation_mismatch(&scenario, &outcome).is_none();
     Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
@@ -274,10 +275,10 @@ fn merge(files: &[PathBuf]) -> Result<u8, String> {
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
     let missed = report::uncovered(&reports(files)?);
     for (name, about) in &missed {
-        print(&format!("never met: {name:<24}{}\n", about.trim()));
+        print(&format!("never reached: {name:<24}{}\n", about.trim()));
     }
     if missed.is_empty() {
-        print("every situation and every counter was met\n");
+        print("every situation and every counter was reached\n");
     }
     Ok(if missed.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
 }
@@ -298,7 +299,7 @@ fn list() -> String {
             text += &format!("  {:<22}{}\n", counter.name(), counter.about().trim());
         }
     }
-    text += "what a campaign should meet\n";
+    text += "coverage goals\n";
     for (name, about) in coverage::all() {
         text += &format!("  {name:<30}{}\n", about.trim());
     }

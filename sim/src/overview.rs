@@ -10,7 +10,7 @@ const MEMBERS: &[CounterGroup] = &[
     (&[Counter::CrashesPower], "power loss", "power losses"),
     (&[Counter::Stops], "orderly stop", "orderly stops"),
     (&[Counter::Pauses], "pause", "pauses"),
-    (&[Counter::ClocksSkewed, Counter::ClocksLeapt, Counter::ClocksHeldBack], "clock error", "clock errors"),
+    (&[Counter::ClocksSkewed, Counter::ClockJumpsForward, Counter::ClockJumpsBackward], "clock error", "clock errors"),
     (&[Counter::Loads], "overload", "overloads"),
 ];
 const NETWORK: &[CounterGroup] = &[
@@ -26,7 +26,7 @@ const NETWORK: &[CounterGroup] = &[
 ];
 const DISKS: &[CounterGroup] = &[
     (&[Counter::DiskSlow], "slow operation", "slow operations"),
-    (&[Counter::DiskErrors, Counter::FilesWithoutRoom], "failed operation", "failed operations"),
+    (&[Counter::DiskErrors, Counter::DiskFullErrors], "failed operation", "failed operations"),
     (&[Counter::WritesLost, Counter::WritesTorn], "lost or torn write", "lost or torn writes"),
     (
         &[Counter::RotBody, Counter::RotSlot, Counter::RotIdentity, Counter::RotSnapshot, Counter::RotSegment],
@@ -39,7 +39,7 @@ const CLUSTER: &[CounterGroup] = &[
     (&[Counter::ViewChanges], "leader elected", "leaders elected"),
     (&[Counter::Chosen], "batch chosen", "batches chosen"),
     (&[Counter::SnapshotsTaken], "snapshot taken", "snapshots taken"),
-    (&[Counter::RottenRepaired], "record repaired", "records repaired"),
+    (&[Counter::EntriesRepaired], "record repaired", "records repaired"),
     (&[Counter::ChangesCommitted], "reconfiguration", "reconfigurations"),
 ];
 const CLIENTS: &[CounterGroup] = &[
@@ -71,8 +71,8 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         "{name}: {} and {}, for {}.{:03} s of simulated time",
         counted(scenario.cluster.nodes.into(), "member", "members"),
         counted(scenario.cluster.clients.into(), "client", "clients"),
-        outcome.ended.0 / 1_000_000_000,
-        outcome.ended.0 / 1_000_000 % 1000,
+        outcome.end_time.0 / 1_000_000_000,
+        outcome.end_time.0 / 1_000_000 % 1000,
     )];
     let mut faults: Vec<String> = [("members", MEMBERS), ("network", NETWORK), ("disks", DISKS)]
         .map(|(part, items)| (part, list(items, "")))
@@ -97,7 +97,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
     section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last_hint = match outcome.violation {
-        Some(_) => (format!("sim shrink {arguments}"), "removes all that the failure does not need"),
+        Some(_) => (format!("sim shrink {arguments}"), "reduces it to a minimal failing scenario"),
         None => (format!("sim {own_arguments} -v"), "lists every fault and counter"),
     };
     let next = [

@@ -17,7 +17,7 @@ pub struct PlantedArgs {
     /// Only check that every bug can be planted, without building anything
     #[arg(long)]
     check: bool,
-    /// Hunt with `sim explore --gate` instead of seeds
+    /// Search for the bugs with `sim explore --gate` instead of seeds
     #[arg(long, conflicts_with = "table")]
     explore: bool,
     /// Leave the last bug in the copy for inspection
@@ -108,7 +108,7 @@ fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
 
 /// The cargo binary that started this program, if there is one; another cargo binary might belong to a different
 /// toolchain.
-#[expect(clippy::disallowed_methods, reason = "cargo tells its children in no other way which one it is")]
+#[expect(clippy::disallowed_methods, reason = "only this variable identifies the cargo that started us")]
 fn cargo() -> PathBuf {
     std::env::var("CARGO").map_or_else(|_| "cargo".into(), PathBuf::from)
 }

@@ -3,7 +3,7 @@
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
-        CounterKind, Sent, coverage,
+        CounterKind, MessageCounts, coverage,
         sweep::{Campaign, Shard},
     },
 };
@@ -24,7 +24,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
     for (position, entry) in scenario.overrides.iter().enumerate() {
-        let mark = if outcome.used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
+        let mark = if outcome.overrides_used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
     }
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
@@ -38,7 +38,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         outcome.events,
         outcome.operations,
         outcome.checks.total(),
-        format_seconds(outcome.ended.0),
+        format_seconds(outcome.end_time.0),
         outcome.digest,
     )
     .expect("writing to a string cannot fail");
@@ -109,7 +109,7 @@ pub struct ViolationRecord {
 
 impl fmt::Display for ViolationRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let small = self.small.as_ref().map_or_else(String::new, |small| format!(", and made small as {small}"));
+        let small = self.small.as_ref().map_or_else(String::new, |small| format!(", and shrunk to {small}"));
         write!(f, "{}{small}", self.scenario)
     }
 }
@@ -159,12 +159,12 @@ impl Summary {
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
         let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
         Self {
-            clusters: campaign.clusters,
+            clusters: campaign.runs,
             events: campaign.events,
             operations: campaign.operations,
             violations,
             counters: counters.chain(sent).chain(checks).collect(),
-            marks: campaign.met.iter().collect(),
+            marks: campaign.coverage.iter().collect(),
             seeds: format!("{}..{}", seeds.start, seeds.end),
             shard: format!("{}/{}", shard.index, shard.of),
             wall_s,
@@ -251,7 +251,7 @@ impl Summary {
             let of_kind = Counter::ALL.iter().filter(|counter| counter.kind() == kind);
             table(title, &mut of_kind.map(|counter| (counter.name(), counter.name().to_string())));
         }
-        table("sent", &mut Sent::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
+        table("sent", &mut MessageCounts::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
         table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_name(*oracle))));
         for violation in &self.violations {
             let ViolationRecord { seed, oracle, .. } = violation;
@@ -303,7 +303,7 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
         let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
         reports.iter().any(|report| count_in(report).is_some_and(|count| count > 0))
     };
-    let counters = Counter::ALL.iter().filter(|counter| counter.is_wanted());
+    let counters = Counter::ALL.iter().filter(|counter| counter.should_occur());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
     coverage::all().chain(counters).filter(|(name, _)| !is_reached(name)).collect()
 }
@@ -315,7 +315,7 @@ mod tests {
     use iosdb_sim::{
         Violation,
         internals::{
-            Runner, against_expectation, first_ineffective_line, scenario::Expect, sweep::Sweep, world::Moment,
+            Runner, expectation_mismatch, first_ineffective_line, scenario::Expect, sweep::Sweep, world::Moment,
         },
     };
 
@@ -396,21 +396,21 @@ mod tests {
         let text = "ios-scenario 1\nat 1ms heal\nwhen any leads nth=9 heal\nset drop any>any Accept\n";
         let scenario: Scenario = text.parse().unwrap();
         let mut outcome = fake_outcome(&scenario);
-        (outcome.fired, outcome.used) = (vec![true, true], vec![true]);
+        (outcome.fired, outcome.overrides_used) = (vec![true, true], vec![true]);
         assert_eq!(
-            (against_expectation(&scenario, &outcome), first_ineffective_line(&scenario, &outcome)),
+            (expectation_mismatch(&scenario, &outcome), first_ineffective_line(&scenario, &outcome)),
             (None, None)
         );
-        outcome.used[0] = false;
+        outcome.overrides_used[0] = false;
         assert!(first_ineffective_line(&scenario, &outcome).unwrap().contains("set drop any>any Accept"));
         outcome.fired[1] = false;
         assert!(first_ineffective_line(&scenario, &outcome).unwrap().contains("when any leads nth=9"));
 
         let failing = Scenario { expect: Expect::Violation(Oracle::Window), ..scenario };
-        assert!(against_expectation(&failing, &outcome).unwrap().contains("nothing was violated"));
+        assert!(expectation_mismatch(&failing, &outcome).unwrap().contains("nothing was violated"));
         for (oracle, holds) in [(Oracle::Window, true), (Oracle::Commit, false)] {
             outcome.violation = Some(Violation { oracle, time: Time(1_002_003), text: "seen".into() });
-            assert_eq!(against_expectation(&failing, &outcome).is_none(), holds);
+            assert_eq!(expectation_mismatch(&failing, &outcome).is_none(), holds);
             assert_eq!(first_ineffective_line(&failing, &outcome), None);
         }
         let report = run("name", &failing, &outcome);

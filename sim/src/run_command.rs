@@ -14,7 +14,7 @@ use indicatif::ProgressBar;
 use iosdb_sim::{
     Scenario,
     internals::{
-        Profile, against_expectation, generate, run_caught,
+        Profile, expectation_mismatch, generate, run_catching_panics,
         scenario::parse,
         sweep::{self, Campaign, Shard, Sweep},
         world::{self, World},
@@ -39,7 +39,7 @@ const CHUNK_SEEDS: u64 = 1000;
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// Run the cluster of this seed and tell what happened
+    /// Run the cluster of this seed and summarise the run
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
     seed: Option<u64>,
     /// With --seed, list every fault and counter of the run
@@ -91,7 +91,7 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
         },
         (Some(seed), None) => run_one(args, seed),
         (None, None) => {
-            let error = "say what to run: --seed N, --seeds A..B, or a command";
+            let error = "specify what to run: --seed N, --seeds A..B, or a command";
             Cli::command().error(ErrorKind::MissingRequiredArgument, error).exit()
         }
     }
@@ -112,7 +112,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         Some(file) => (file.display().to_string(), Scenario { seed, ..read(file)? }),
         None => generated(args.profile, seed),
     };
-    let outcome = run_caught(&mut world::run, &scenario);
+    let outcome = run_catching_panics(&mut world::run, &scenario);
     let (arguments, own_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
         (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
@@ -126,7 +126,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         false => overview(&name, &scenario, &outcome, &arguments, &own_arguments),
     });
     if args.scenario.is_some() {
-        let error = against_expectation(&scenario, &outcome);
+        let error = expectation_mismatch(&scenario, &outcome);
         if let Some(error) = &error {
             print(&format!("{error}\n"));
         }
@@ -151,7 +151,8 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     progress.bar.finish_and_clear();
     // Measured only after the last chunk, so that a time limit is spent on running seeds.
     if complete {
-        summary.checking_share = sweep.split(elapsed_nanos).per_mille().map(|share| share as f64 / 1000.0);
+        summary.checking_share =
+            sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
     }
     print(&if args.json { json(&summary) } else { summary.text() });
     Ok(match (summary.violations.is_empty(), complete) {
@@ -165,13 +166,12 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
 struct SweepProgress {
     began: Instant,
     limit: Option<Duration>,
-    /// Whether to stop at the first failure.
-    first: bool,
+    stops_at_first_failure: bool,
     failed: AtomicBool,
     bar: ProgressBar,
 }
 
-#[expect(clippy::disallowed_types, reason = "how long a sweep may and did take is real time; no run depends on it")]
+#[expect(clippy::disallowed_types, reason = "a sweep's time limit and duration are real time; no run depends on it")]
 type Instant = std::time::Instant;
 
 /// Nanoseconds since the first call.
@@ -183,11 +183,11 @@ fn elapsed_nanos() -> u64 {
 impl SweepProgress {
     fn start(args: &RunArgs, clusters: u64) -> Self {
         let (bar, failed) = (progress_bar(clusters), AtomicBool::new(false));
-        Self { began: Instant::now(), limit: args.limit, first: args.first, failed, bar }
+        Self { began: Instant::now(), limit: args.limit, stops_at_first_failure: args.first, failed, bar }
     }
 
     fn should_stop(&self) -> bool {
-        self.first && self.failed.load(Ordering::Relaxed)
+        self.stops_at_first_failure && self.failed.load(Ordering::Relaxed)
             || self.limit.is_some_and(|limit| self.began.elapsed() >= limit)
     }
 }
@@ -207,7 +207,7 @@ fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) 
         eprintln!("seed {}: {}", failure.seed, failure.violation);
     }
     let saved = campaign.failures.iter().map(|failure| saver.save(failure)).collect::<Result<_, _>>()?;
-    Ok((Summary::new(&campaign, &sweep.seeds, sweep.shard, seconds, saved), campaign.complete))
+    Ok((Summary::new(&campaign, &sweep.seeds, sweep.shard, seconds, saved), campaign.is_complete))
 }
 
 /// Runs a sweep chunk by chunk. Each finished chunk is a line in the file, so an interrupted sweep loses at most one
@@ -228,7 +228,7 @@ fn run_resumable(
     let header = resume_header(sweep);
     let mut lines = complete_lines.lines().enumerate();
     if let Some((_, line)) = lines.next().filter(|(_, line)| *line != header) {
-        return Err(format!("{}: it is of another sweep, or of other code: {line} is not {header}", file.display()));
+        return Err(format!("{}: written by another sweep or build: {line} is not {header}", file.display()));
     }
     let mut done = Vec::new();
     for (number, line) in lines {
@@ -263,7 +263,7 @@ fn run_resumable(
 /// the code.
 fn resume_header(sweep: &Sweep) -> String {
     let Sweep { profile, seeds, shard, .. } = sweep;
-    let first = run_caught(&mut world::run, &generate(*profile, shard.seed(seeds, 0)));
+    let first = run_catching_panics(&mut world::run, &generate(*profile, shard.seed(seeds, 0)));
     serde_json::json!({
         "profile": profile.name(),
         "seeds": format!("{}..{}", seeds.start, seeds.end),

@@ -4,7 +4,7 @@ use crate::{failing::write, source::SeedArgs};
 use clap::Args;
 use iosdb_sim::{
     Shrunk,
-    internals::{BUDGET, shrink, world::World},
+    internals::{SHRINK_BUDGET_EVENTS, shrink, world::World},
 };
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ pub struct ShrinkArgs {
     #[arg(short, long, value_name = "OUT")]
     output: Option<PathBuf>,
     /// Maximum number of events to simulate
-    #[arg(long, value_name = "EVENTS", default_value_t = BUDGET)]
+    #[arg(long, value_name = "EVENTS", default_value_t = SHRINK_BUDGET_EVENTS)]
     budget: u64,
 }
 
@@ -38,7 +38,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
         return Ok(());
     };
     write(out, &text)?;
-    for (oracle, scenario) in &shrunk.others {
+    for (oracle, scenario) in &shrunk.other_violations {
         let other_file = out.with_extension(format!("{oracle}.ios"));
         write(&other_file, &scenario.with_story(&format!("Found while {name} was shrunk.")))?;
         eprintln!("saved as {}", other_file.display());
@@ -48,15 +48,15 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
 
 /// Summarizes the reduction and other violations that were found.
 fn describe(shrunk: &Shrunk) -> String {
-    let Shrunk { violation, sizes: (before, after), events, runs, cut_short, others, .. } = shrunk;
+    let Shrunk { violation, sizes: (before, after), events, runs, is_budget_exhausted, other_violations, .. } = shrunk;
     let mut text = format!(
         "{violation}\nshrunk from {} lines and {} words to {} and {} in {runs} runs; {events} events\n",
         before.lines, before.words, after.lines, after.words
     );
-    if *cut_short {
+    if *is_budget_exhausted {
         text += "the budget ran out before the last step; raise it with --budget N\n";
     }
-    for oracle in others.keys() {
+    for oracle in other_violations.keys() {
         text += &format!("also found: a violation of {oracle}\n");
     }
     text

@@ -29,7 +29,7 @@ impl SeedArgs {
                 Ok((file.display().to_string(), Scenario { seed: seed.unwrap_or(scenario.seed), ..scenario }))
             }
             (None, Some(seed)) => Ok(generated(self.profile.unwrap_or(Profile::Swarm), seed)),
-            (None, None) => Err("name a scenario file, or --seed N".into()),
+            (None, None) => Err("specify a scenario file, or --seed N".into()),
         }
     }
 }

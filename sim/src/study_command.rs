@@ -87,10 +87,10 @@ pub fn study(args: &StudyArgs, new_bar: &dyn Fn(u64) -> ProgressBar) -> Result<(
 
 fn plan(args: &StudyArgs) -> Result<Plan, String> {
     if args.measure < Span::millis(100) {
-        return Err("--measure is at least 100ms: a request takes several round trips".into());
+        return Err("--measure must be at least 100ms: a request takes several round trips".into());
     }
     if args.seed > u64::MAX - u64::from(args.tries) {
-        return Err("--seed leaves no room for the seeds of further tries after it".into());
+        return Err("--seed is too large: adding --tries to it overflows".into());
     }
     Ok(Plan {
         parts: args.parts.clone(),
@@ -99,12 +99,12 @@ fn plan(args: &StudyArgs) -> Result<Plan, String> {
         tries: args.tries,
         conditions: Conditions {
             bits_per_second: u64::from(args.rate) * 1000,
-            hop: args.hop,
+            hop_latency: args.hop,
             sync: args.sync,
-            outstanding: args.outstanding,
+            clients: args.outstanding,
             payload: args.payload as usize,
             batch: args.batch as usize,
-            measured: args.measure,
+            duration: args.measure,
             ..Conditions::default()
         },
         seed: args.seed,

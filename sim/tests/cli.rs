@@ -114,9 +114,9 @@ fn situations_that_no_report_has_reached_are_listed() {
         report["counters"]["disks_wiped"] = 0.into();
         std::fs::write(folder.join(format!("{name}.json")), report.to_string()).unwrap();
     }
-    let calm = check(folder, &["covers", "calm.json"], 1, "never met: two_leaders");
+    let calm = check(folder, &["covers", "calm.json"], 1, "never reached: two_leaders");
     assert!(calm.contains("crashes_power") && !calm.contains("Learned::Counted") && !calm.contains("undecided"));
-    let both = check(folder, &["covers", "calm.json", "swarm.json"], 1, "never met: disks_wiped");
+    let both = check(folder, &["covers", "calm.json", "swarm.json"], 1, "never reached: disks_wiped");
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
     std::fs::write(folder.join("bad.json"), "{}").unwrap();
     check(folder, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
@@ -127,7 +127,7 @@ fn situations_that_no_report_has_reached_are_listed() {
         all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 1.into());
     }
     std::fs::write(folder.join("all.json"), all.to_string()).unwrap();
-    check(folder, &["covers", "all.json"], 0, "every situation and every counter was met");
+    check(folder, &["covers", "all.json"], 0, "every situation and every counter was reached");
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn sweep_resumes_from_its_file() {
     // Results in the file are used without running the seeds again.
     std::fs::write(folder.join("done.jsonl"), done.replace("\"clusters\":50", "\"clusters\":49")).unwrap();
     assert_eq!(sweep(&["--resume", "done.jsonl"]).1["clusters"], 49);
-    check(folder, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: it is of another sweep");
+    check(folder, &["--seeds", "0..9", "--resume", "done.jsonl"], 2, "done.jsonl: written by another sweep");
     let (head, _) = done.split_once('\n').unwrap();
     std::fs::write(folder.join("done.jsonl"), format!("{head}\n{{}}\n")).unwrap();
     assert_eq!(

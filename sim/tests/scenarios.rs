@@ -7,7 +7,7 @@
 
 use iosdb_sim::{
     Scenario, Trail,
-    internals::{against_expectation, explore::Program, first_ineffective_line, scenario::Expect, world},
+    internals::{expectation_mismatch, explore::Program, first_ineffective_line, scenario::Expect, world},
 };
 use std::{fs, path::PathBuf};
 
@@ -28,7 +28,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario must expect no violation");
         assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} lacks a description");
         let outcome = world::run(&scenario);
-        let mismatch = against_expectation(&scenario, &outcome);
+        let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(
             mismatch.or_else(|| first_ineffective_line(&scenario, &outcome)).map(|why| format!("{name}: {why}")),
         );

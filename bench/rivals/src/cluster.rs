@@ -21,7 +21,7 @@ const JIT_WARM_UP: [(Load, Duration); 2] = [
     (Load { kind: RequestKind::Get, clients: 256, connections: 4 }, Duration::from_secs(8)),
 ];
 
-/// The paths that every system is started with.
+/// The paths needed to start the systems.
 pub struct Paths {
     /// The path of the `ios` binary.
     pub ios: PathBuf,
@@ -134,7 +134,7 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError>
 async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
-            if etcd::leads(*member).await.unwrap_or(false) {
+            if etcd::is_leader(*member).await.unwrap_or(false) {
                 return Some(*member);
             }
         }

@@ -16,12 +16,12 @@ use tokio::process::Command;
 /// Options of the comparison.
 #[derive(Args)]
 pub struct Options {
-    /// Only these, as in ios,etcd or ios-simple,floor; all: ios-simple, ios-delegated, ios-fpaxos, ios-as-etcd,
-    /// etcd, zookeeper, redis, floor
-    #[arg(long, value_name = "SYSTEM,...", value_delimiter = ',', value_parser = systems::named)]
+    /// Systems to measure, by name or prefix, as in ios,etcd. The names: ios-simple, ios-delegated, ios-fpaxos,
+    /// ios-as-etcd, etcd, zookeeper, redis, floor
+    #[arg(long, value_name = "SYSTEM,...", value_delimiter = ',', value_parser = systems::parse_name_prefix)]
     only: Vec<&'static str>,
-    /// Loads: 256 for as many clients that put, each over its own connection; 256/4 for clients over 4 connections;
-    /// get:256/4 for gets
+    /// Loads: 256 means 256 clients that put, each over its own connection; 256/4 means that they share 4 connections;
+    /// get:256/4 sends gets instead of puts
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,256/4,256,get:256/4")]
     clients: Vec<Load>,
     /// Seconds to measure in each run, after a warm-up of one second
@@ -30,16 +30,16 @@ pub struct Options {
     /// Number of runs of each load; the table shows medians
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Write every run to this file, as a table with tabs
+    /// Write every run to this file, as tab-separated values
     #[arg(long, value_name = "FILE")]
     tsv: Option<PathBuf>,
     /// Write every run to this file, as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Where the servers' data goes, and with it the disk that is measured; it is removed in the end
+    /// Directory for the servers' data, on the disk to be measured; the data is removed at the end
     #[arg(long, value_name = "DIR", default_value = ".", overrides_with = "data")]
     data: PathBuf,
-    /// The binary of Ios [default: the one that `deploy/build` makes]
+    /// Path of the `ios` binary [default: the output of `deploy/build`]
     #[arg(long, value_name = "PROGRAM", overrides_with = "ios")]
     ios: PathBuf,
     /// Only print which Debian packages are missing
@@ -52,13 +52,13 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
     let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
     let systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
     if options.missing {
-        systems.iter().filter_map(|(_, system)| system.missing()).for_each(|package| println!("{package}"));
+        systems.iter().filter_map(|(_, system)| system.missing_package()).for_each(|package| println!("{package}"));
         return Ok(());
     }
     let paths = Paths { ios: options.ios.clone(), data: options.data.clone() };
     let mut clusters = Vec::new();
     for (name, system) in systems {
-        match system.missing() {
+        match system.missing_package() {
             Some(package) => eprintln!("skipped: {name} is not installed (on Debian: apt-get install {package})"),
             None => {
                 eprintln!("starting {name}");
@@ -82,7 +82,7 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
 
 /// Measures each load on each system that supports it. Returns the successful runs and the number of failed ones.
 async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), BoxError> {
-    let disk = Disk::under(&options.data)?;
+    let disk = Disk::containing(&options.data)?;
     let (mut runs, mut failed) = (Vec::new(), 0);
     for load in &options.clients {
         for round in 1..=options.rounds {
@@ -96,14 +96,16 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
                 Command::new("sync").arg("--file-system").arg(&options.data).status().await?;
                 let title = cluster.title.clone();
                 let length = Duration::from_secs(options.seconds);
-                let (metrics, written) = tokio::join!(cluster.measure(*load, length), disk.written_per_second(length));
+                let (metrics, written_bytes) =
+                    tokio::join!(cluster.measure(*load, length), disk.bytes_written_per_second(length));
                 match metrics {
                     Ok(metrics) => {
-                        eprintln!("{load}, round {round}: {title}: {:.0} a second", metrics.per_second);
+                        eprintln!("{load}, round {round}: {title}: {:.0} operations/s", metrics.per_second);
                         // Disk writes during a read load are not caused by the reads, so they are not reported.
-                        let written =
-                            written.filter(|_| load.kind == RequestKind::Put).map(|bytes| bytes / metrics.per_second);
-                        runs.push(Run { load: *load, round, system: title, metrics, written });
+                        let written_bytes = written_bytes
+                            .filter(|_| load.kind == RequestKind::Put)
+                            .map(|bytes| bytes / metrics.per_second);
+                        runs.push(Run { load: *load, round, system: title, metrics, written_bytes });
                     }
                     Err(error) => {
                         eprintln!("{load}, round {round}: {title}: failed: {error}");

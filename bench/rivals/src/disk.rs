@@ -9,30 +9,30 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 use tokio::time::sleep;
 
 /// The unit of a disk's counters in bytes, whatever its real sector size.
-const SECTOR: f64 = 512.0;
+const SECTOR_SIZE: f64 = 512.0;
 
 /// The disk or partition that holds a directory.
 pub struct Disk {
-    counters: String,
+    stat_path: String,
 }
 
 impl Disk {
     /// Finds the disk of this directory.
-    pub fn under(folder: &Path) -> Result<Self, BoxError> {
+    pub fn containing(folder: &Path) -> Result<Self, BoxError> {
         let device = fs::metadata(folder)?.dev();
-        Ok(Self { counters: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
+        Ok(Self { stat_path: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
     }
 
     /// Waits for the warm-up, and measures for `length`. Returns the bytes written per second, or `None` for a file
     /// system that is not backed by a disk of its own.
-    pub async fn written_per_second(&self, length: Duration) -> Option<f64> {
+    pub async fn bytes_written_per_second(&self, length: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
         let before = self.sectors_written()?;
         sleep(length).await;
-        Some((self.sectors_written()? - before) * SECTOR / length.as_secs_f64())
+        Some((self.sectors_written()? - before) * SECTOR_SIZE / length.as_secs_f64())
     }
 
     fn sectors_written(&self) -> Option<f64> {
-        fs::read_to_string(&self.counters).ok()?.split_whitespace().nth(6)?.parse().ok()
+        fs::read_to_string(&self.stat_path).ok()?.split_whitespace().nth(6)?.parse().ok()
     }
 }

@@ -56,7 +56,7 @@ struct ResponseHeader {
 }
 
 /// Whether the member at this address is the leader.
-pub async fn leads(member: SocketAddr) -> Result<bool, BoxError> {
+pub async fn is_leader(member: SocketAddr) -> Result<bool, BoxError> {
     let mut member = Grpc::new(connect(member).await?);
     let status: StatusResponse = call(&mut member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
     Ok(status.header.is_some_and(|header| header.member == status.leader))
@@ -93,7 +93,7 @@ async fn run_client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) 
             let request = PutRequest { key, value: VALUE.to_vec() };
             let _: PutResponse = call(&mut member, "/etcdserverpb.KV/Put", request).await?;
         }
-        meter.answered(started_at, Instant::now());
+        meter.record_answer(started_at, Instant::now());
     }
 }
 

@@ -21,9 +21,9 @@ use std::{
 };
 
 /// The size of a request in bytes: 16 for the key, 64 for the value, and 8 for the request number.
-pub const REQUEST: usize = 88;
+pub const REQUEST_SIZE: usize = 88;
 /// The size of an answer in bytes. An answer repeats the start of its request.
-pub const ANSWER: usize = 16;
+pub const ANSWER_SIZE: usize = 16;
 /// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update its length.
 /// Writing wraps around at the end.
 const LOG_SIZE: u64 = 64 << 20;
@@ -42,7 +42,7 @@ pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
         let (mut leader, _) = listener.accept()?;
         leader.set_nodelay(true)?;
         let mut length = [0; 4];
-        while is_complete(leader.read_exact(&mut length))? {
+        while is_read_complete(leader.read_exact(&mut length))? {
             batch.resize(u32::from_le_bytes(length) as usize, 0);
             leader.read_exact(&mut batch)?;
             log.append(&batch)?;
@@ -52,7 +52,7 @@ pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
 }
 
 /// Whether a read succeeded. False if the other end has closed the connection.
-fn is_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
+fn is_read_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
     match read {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(false),
         read => read.map(|()| true),
@@ -69,7 +69,7 @@ pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<
         // Reserves space for the length of the batch.
         batch.clear();
         batch.extend([0; 4]);
-        clients.gather(&mut batch)?;
+        clients.receive_requests(&mut batch)?;
         let length = batch.len() - 4;
         if length == 0 {
             continue;
@@ -77,10 +77,10 @@ pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<
         batch[..4].copy_from_slice(&(length as u32).to_le_bytes());
         for follower in &mut followers {
             follower.stream.write_all(&batch)?;
-            follower.behind += 1;
+            follower.unacked_batches += 1;
         }
         log.append(&batch[4..])?;
-        while followers.iter().all(|follower| follower.behind > 0) {
+        while followers.iter().all(|follower| follower.unacked_batches > 0) {
             wait_for_any_ack(&mut followers)?;
         }
         clients.answer(&batch[4..])?;
@@ -90,14 +90,14 @@ pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<
 struct Follower {
     stream: TcpStream,
     /// Number of batches not acknowledged yet.
-    behind: usize,
+    unacked_batches: usize,
 }
 
 impl Follower {
     fn connect(at: SocketAddr) -> std::io::Result<Self> {
         let stream = TcpStream::connect(at)?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, behind: 0 })
+        Ok(Self { stream, unacked_batches: 0 })
     }
 }
 
@@ -109,8 +109,8 @@ fn wait_for_any_ack(followers: &mut [Follower]) -> Result<(), BoxError> {
     for (follower, _) in followers.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
         let mut acknowledged = [0; 64];
         match follower.stream.read(&mut acknowledged)? {
-            0 => return Err("a follower has gone".into()),
-            count => follower.behind -= count,
+            0 => return Err("a follower has disconnected".into()),
+            count => follower.unacked_batches -= count,
         }
     }
     Ok(())
@@ -140,12 +140,12 @@ impl Clients {
             events: Vec::with_capacity(1024),
             senders: Vec::new(),
             answers: Vec::new(),
-            buffer: vec![0; READ_BATCH_MAX * REQUEST],
+            buffer: vec![0; READ_BATCH_MAX * REQUEST_SIZE],
         })
     }
 
     /// Waits for requests and appends them to the batch.
-    fn gather(&mut self, batch: &mut Vec<u8>) -> Result<(), BoxError> {
+    fn receive_requests(&mut self, batch: &mut Vec<u8>) -> Result<(), BoxError> {
         self.senders.clear();
         epoll::wait(&self.epoll, spare_capacity(&mut self.events), None)?;
         for event in self.events.drain(..) {
@@ -177,8 +177,8 @@ impl Clients {
             let (requests, rest) = batch.split_at(*length);
             batch = rest;
             self.answers.clear();
-            requests.chunks(REQUEST).for_each(|request| self.answers.extend(&request[..ANSWER]));
-            let stream = self.streams[*client].as_mut().expect("it has just asked");
+            requests.chunks(REQUEST_SIZE).for_each(|request| self.answers.extend(&request[..ANSWER_SIZE]));
+            let stream = self.streams[*client].as_mut().expect("the sender of a request is still connected");
             // A closed connection is detected at its next epoll event.
             let _ = stream.write_all(&self.answers);
         }
@@ -189,14 +189,14 @@ impl Clients {
 /// Reads whole requests. Returns an empty slice if the client has closed the connection.
 fn read_requests<'a>(stream: &mut TcpStream, buffer: &'a mut [u8]) -> std::io::Result<&'a [u8]> {
     let read = stream.read(buffer)?;
-    let rounded_len = read.next_multiple_of(REQUEST);
+    let rounded_len = read.next_multiple_of(REQUEST_SIZE);
     stream.read_exact(&mut buffer[read..rounded_len])?;
     Ok(&buffer[..rounded_len])
 }
 
 struct Log {
     file: File,
-    end: u64,
+    write_offset: u64,
 }
 
 impl Log {
@@ -207,15 +207,15 @@ impl Log {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
-        Ok(Self { file, end: 0 })
+        Ok(Self { file, write_offset: 0 })
     }
 
     fn append(&mut self, batch: &[u8]) -> std::io::Result<()> {
-        if self.end + batch.len() as u64 > LOG_SIZE {
-            self.end = 0;
+        if self.write_offset + batch.len() as u64 > LOG_SIZE {
+            self.write_offset = 0;
         }
-        self.file.write_all_at(batch, self.end)?;
-        self.end += batch.len() as u64;
+        self.file.write_all_at(batch, self.write_offset)?;
+        self.write_offset += batch.len() as u64;
         self.file.sync_data()
     }
 }

@@ -58,13 +58,13 @@ impl Bench {
             return Err(format!("{failed} requests failed: {} {}", run["not_done_last"], run["unknown_last"]).into());
         }
         let latencies = &run["latency"][usize::from(load.kind == RequestKind::Get)];
-        let number = |value: &Value| value.as_f64().ok_or("the report of `ios bench` lacks a figure");
+        let number = |value: &Value| value.as_f64().ok_or("the report of `ios bench` lacks a metric");
         Ok(Metrics {
             per_second: number(&run["per_second"])?,
             p50_us: number(&latencies["p50_ns"])? / 1000.0,
             p99_us: number(&latencies["p99_ns"])? / 1000.0,
-            servers_us: number(&run["servers_us_per_request"])?,
-            client_us: number(&run["client_us_per_request"])?,
+            servers_cpu_us: number(&run["servers_us_per_request"])?,
+            client_cpu_us: number(&run["client_us_per_request"])?,
         })
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::{
     BoxError,
-    servers::{Servers, processor_us},
+    servers::{Servers, cpu_time_us},
 };
 use hdrhistogram::Histogram;
 use std::{
@@ -88,9 +88,9 @@ pub struct Metrics {
     /// The 99th percentile of the latency.
     pub p99_us: f64,
     /// Processor time of all servers per request.
-    pub servers_us: f64,
+    pub servers_cpu_us: f64,
     /// Processor time of the load generator per request.
-    pub client_us: f64,
+    pub client_cpu_us: f64,
 }
 
 /// The state that all clients of a run share.
@@ -99,34 +99,40 @@ pub struct Meter(Arc<Mutex<MeterState>>);
 
 struct MeterState {
     /// Keys that are still to be written, in order. After these, keys are chosen at random until the run ends.
-    fill: std::ops::Range<u64>,
-    since: Instant,
-    until: Instant,
+    keys_to_fill: std::ops::Range<u64>,
+    as_start: Instant,
+    ends_at: Instant,
     latencies: Histogram<u64>,
-    answered: u64,
+    answer_count: u64,
 }
 
 impl Meter {
-    fn new(fill: std::ops::Range<u64>, since: Instant, length: Duration) -> Self {
+    fn new(keys_to_fill: std::ops::Range<u64>, as_start: Instant, length: Duration) -> Self {
         // From 100 ns to a minute, with three significant digits.
-        let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds make sense");
-        Self(Arc::new(Mutex::new(MeterState { fill, since, until: since + length, latencies, answered: 0 })))
+        let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds are valid");
+        Self(Arc::new(Mutex::new(MeterState {
+            keys_to_fill,
+            as_start,
+            ends_at: as_start + length,
+            latencies,
+            answer_count: 0,
+        })))
     }
 
     /// The key of the next request, or `None` if it is time to stop.
     pub fn next_key(&self, now: Instant) -> Option<u64> {
         let mut state = self.state();
-        state.fill.next().or_else(|| (now < state.until).then(|| fastrand::u64(0..KEYS)))
+        state.keys_to_fill.next().or_else(|| (now < state.ends_at).then(|| fastrand::u64(0..KEYS)))
     }
 
     /// Records an answer.
-    pub fn answered(&self, started_at: Instant, now: Instant) {
+    pub fn record_answer(&self, started_at: Instant, now: Instant) {
         let mut state = self.state();
-        let window = state.since..state.until;
+        let window = state.as_start..state.ends_at;
         if window.contains(&started_at) {
             state.latencies.saturating_record((now - started_at).as_nanos() as u64);
         }
-        state.answered += u64::from(window.contains(&now));
+        state.answer_count += u64::from(window.contains(&now));
     }
 
     fn state(&self) -> MutexGuard<'_, MeterState> {
@@ -158,35 +164,35 @@ pub async fn measure<P>(
 where
     P: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
-    let since = Instant::now() + WARM_UP;
-    let meter = Meter::new(0..0, since, length);
+    let as_start = Instant::now() + WARM_UP;
+    let meter = Meter::new(0..0, as_start, length);
     let mut connections = JoinSet::new();
     for number in 0..load.connections {
         let clients = load.clients / load.connections + u32::from(number < load.clients % load.connections);
         connections.spawn(run_connection(load.kind, clients, meter.clone()));
     }
-    sleep_until(since).await;
-    let before = [servers.processor_us()?, processor_us("self")?];
-    sleep_until(since + length).await;
-    let after = [servers.processor_us()?, processor_us("self")?];
+    sleep_until(as_start).await;
+    let before = [servers.cpu_time_us()?, cpu_time_us("self")?];
+    sleep_until(as_start + length).await;
+    let after = [servers.cpu_time_us()?, cpu_time_us("self")?];
     let join_all = async {
         while let Some(ended) = connections.join_next().await {
             ended??;
         }
         Ok::<(), BoxError>(())
     };
-    timeout(DRAIN_TIMEOUT, join_all).await.map_err(|_| "requests without an answer")??;
+    timeout(DRAIN_TIMEOUT, join_all).await.map_err(|_| "timed out waiting for the last answers")??;
     let state = meter.state();
-    if state.answered == 0 {
-        return Err("nothing was answered".into());
+    if state.answer_count == 0 {
+        return Err("no request was answered".into());
     }
-    let answered = state.answered as f64;
+    let answer_count = state.answer_count as f64;
     Ok(Metrics {
-        per_second: answered / length.as_secs_f64(),
+        per_second: answer_count / length.as_secs_f64(),
         p50_us: state.latencies.value_at_quantile(0.5) as f64 / 1000.0,
         p99_us: state.latencies.value_at_quantile(0.99) as f64 / 1000.0,
-        servers_us: (after[0] - before[0]) as f64 / answered,
-        client_us: (after[1] - before[1]) as f64 / answered,
+        servers_cpu_us: (after[0] - before[0]) as f64 / answer_count,
+        client_cpu_us: (after[1] - before[1]) as f64 / answer_count,
     })
 }
 
@@ -213,10 +219,10 @@ mod tests {
         assert_eq!(meter.next_key(at(500)), Some(0), "fill keys are handed out even after the run ends");
         assert!(meter.next_key(at(199)).is_some() && meter.next_key(at(200)).is_none());
         for (started_at, now) in [(50, 90), (50, 110), (150, 160), (190, 210)] {
-            meter.answered(at(started_at), at(now));
+            meter.record_answer(at(started_at), at(now));
         }
         let state = meter.state();
-        assert_eq!((state.latencies.len(), state.answered), (2, 2));
+        assert_eq!((state.latencies.len(), state.answer_count), (2, 2));
         assert_eq!(state.latencies.value_at_quantile(0.5) / 100_000, 100);
     }
 

@@ -63,6 +63,6 @@ async fn compare_until_interrupted(options: compare::Options) -> Result<(), BoxE
         outcome = compare::run(options) => outcome,
         _ = interrupt.recv() => Err("interrupted".into()),
         _ = terminate.recv() => Err("terminated".into()),
-        _ = hangup.recv() => Err("its terminal has gone".into()),
+        _ = hangup.recv() => Err("the terminal was closed".into()),
     }
 }

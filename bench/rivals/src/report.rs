@@ -12,7 +12,7 @@ pub struct Run {
     pub system: String,
     pub metrics: Metrics,
     /// Bytes written to the disk per put, if known.
-    pub written: Option<f64>,
+    pub written_bytes: Option<f64>,
 }
 
 /// A column: its heading, its unit, and its value for a run.
@@ -22,9 +22,9 @@ const COLUMNS: [Column; 6] = [
     ("operations/s", "", |run| run.metrics.per_second),
     ("p50", " ms", |run| run.metrics.p50_us / 1000.0),
     ("p99", " ms", |run| run.metrics.p99_us / 1000.0),
-    ("servers' processor time", " us", |run| run.metrics.servers_us),
-    ("written to disk", " B", |run| run.written.unwrap_or(f64::NAN)),
-    ("load generator's time", " us", |run| run.metrics.client_us),
+    ("servers' processor time", " us", |run| run.metrics.servers_cpu_us),
+    ("written to disk", " B", |run| run.written_bytes.unwrap_or(f64::NAN)),
+    ("load generator's time", " us", |run| run.metrics.client_cpu_us),
 ];
 
 /// A Markdown table with a row for each system and load. In brackets, each value is given as a multiple of the first
@@ -42,23 +42,23 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
             if system_runs.is_empty() {
                 continue;
             }
-            let cells = COLUMNS.map(|(_, unit, figure)| {
+            let cells = COLUMNS.map(|(_, unit, metric)| {
                 let values: Vec<f64> =
-                    system_runs.iter().map(|run| figure(run)).filter(|figure| figure.is_finite()).collect();
+                    system_runs.iter().map(|run| metric(run)).filter(|metric| metric.is_finite()).collect();
                 if values.is_empty() {
                     return "-".to_owned();
                 }
-                let value = format!("{}{unit}", rounded(median(values), 3));
+                let value = format!("{}{unit}", format_rounded(median(values), 3));
                 // Ratios are computed per round, so that both systems ran under the same conditions.
                 let pairs = system_runs.iter().filter_map(|run| {
                     let other = reference.iter().find(|other| other.round == run.round)?;
-                    Some(figure(run) / figure(other))
+                    Some(metric(run) / metric(other))
                 });
                 let ratios: Vec<f64> = pairs.filter(|ratio| ratio.is_finite()).collect();
                 if system == &systems[0] || ratios.is_empty() {
                     value
                 } else {
-                    format!("{value} ({})", rounded(median(ratios), 2))
+                    format!("{value} ({})", format_rounded(median(ratios), 2))
                 }
             });
             text.push_str(&format!("| {} | {system} | {} |\n", std::mem::take(&mut load_label), cells.join(" | ")));
@@ -71,7 +71,7 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
 pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
-    let name = names.first().and_then(|line| line.split_once(": ")).map_or("of some kind", |(_, name)| name);
+    let name = names.first().and_then(|line| line.split_once(": ")).map_or("unknown model", |(_, name)| name);
     format!(
         "Rounds: {rounds}, of {seconds} s each; medians; in brackets how many times the figure of \"{reference}\" in \
          the same round; times and bytes are for one operation. {} processors ({name}), shared by servers and load.",
@@ -100,7 +100,7 @@ pub fn json(runs: &[Run]) -> String {
 }
 
 fn fields(run: &Run) -> Value {
-    let Metrics { per_second, p50_us, p99_us, servers_us, client_us } = run.metrics;
+    let Metrics { per_second, p50_us, p99_us, servers_cpu_us, client_cpu_us } = run.metrics;
     json!({
         "load": run.load.to_string(),
         "round": run.round,
@@ -108,9 +108,9 @@ fn fields(run: &Run) -> Value {
         "operations_per_second": per_second,
         "p50_us": p50_us,
         "p99_us": p99_us,
-        "servers_us_per_operation": servers_us,
-        "bytes_written_per_operation": run.written,
-        "load_generator_us_per_operation": client_us,
+        "servers_us_per_operation": servers_cpu_us,
+        "bytes_written_per_operation": run.written_bytes,
+        "load_generator_us_per_operation": client_cpu_us,
     })
 }
 
@@ -121,7 +121,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Formats a number with this many significant digits. All digits before the point are kept, and grouped in thousands.
-fn rounded(number: f64, digits: i32) -> String {
+fn format_rounded(number: f64, digits: i32) -> String {
     let integer_digits = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
     let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);
     let integer_len = text.find('.').unwrap_or(text.len());
@@ -141,20 +141,21 @@ mod tests {
 
     #[test]
     fn numbers_are_rounded_to_significant_digits() {
-        let text = [1_234_567.8, 123.4, 12.34, 1.234, 0.1234, 0.01234, 0.0].map(|number| rounded(number, 3));
+        let text = [1_234_567.8, 123.4, 12.34, 1.234, 0.1234, 0.01234, 0.0].map(|number| format_rounded(number, 3));
         assert_eq!(text, ["1,234,568", "123", "12.3", "1.23", "0.123", "0.012", "0.00"]);
     }
 
     #[test]
     fn ratios_are_computed_within_a_round() {
         let load: Load = "64".parse().unwrap();
-        let metrics = |all| Metrics { per_second: all, p50_us: all, p99_us: all, servers_us: all, client_us: all };
+        let metrics =
+            |all| Metrics { per_second: all, p50_us: all, p99_us: all, servers_cpu_us: all, client_cpu_us: all };
         let run = |round, system: &str, all| Run {
             load,
             round,
             system: system.to_owned(),
             metrics: metrics(all),
-            written: None,
+            written_bytes: None,
         };
         let mut runs = vec![run(1, "a", 100.0), run(2, "a", 1000.0), run(3, "a", 200.0)];
         runs.extend([run(1, "b", 50.0), run(2, "b", 500.0), run(3, "b", 400.0)]);

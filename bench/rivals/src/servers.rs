@@ -70,19 +70,19 @@ impl Servers {
                 let log = fs::read_to_string(self.log_path(number)).unwrap_or_default();
                 let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
                 return Err(
-                    format!("a server has ended ({status}); its log, newest lines first: {last_lines:#?}").into()
+                    format!("a server has exited ({status}); its log, newest lines first: {last_lines:#?}").into()
                 );
             }
             if Instant::now() > deadline {
-                return Err(format!("it does not serve after {START_TIMEOUT:?}").into());
+                return Err(format!("the system is not ready after {START_TIMEOUT:?}").into());
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Processor time of all processes so far, user and system, in microseconds.
-    pub fn processor_us(&self) -> Result<u64, BoxError> {
-        self.processes.iter().map(|process| processor_us(&process.id().to_string())).sum()
+    pub fn cpu_time_us(&self) -> Result<u64, BoxError> {
+        self.processes.iter().map(|process| cpu_time_us(&process.id().to_string())).sum()
     }
 }
 
@@ -104,9 +104,9 @@ impl Drop for Servers {
 }
 
 /// Processor time of one process in microseconds. `pid` is a number or `self`.
-pub fn processor_us(pid: &str) -> Result<u64, BoxError> {
+pub fn cpu_time_us(pid: &str) -> Result<u64, BoxError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(ticks(&stat).ok_or("/proc/PID/stat is not as expected")? * TICK_US)
+    Ok(ticks(&stat).ok_or("/proc/PID/stat has an unexpected format")? * TICK_US)
 }
 
 fn ticks(stat: &str) -> Option<u64> {
@@ -136,7 +136,7 @@ mod tests {
         let mut servers = Servers::new(parent.path()).unwrap();
         servers.start(&["sleep", "1000"]).unwrap();
         let pid = servers.processes[0].id();
-        assert!(servers.processor_us().is_ok() && servers.path("server-0.log").exists());
+        assert!(servers.cpu_time_us().is_ok() && servers.path("server-0.log").exists());
         drop(servers);
         assert!(!Path::new(&format!("/proc/{pid}")).exists());
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);

@@ -34,7 +34,7 @@ pub const ALL: [(&str, System); 8] = [
 
 impl System {
     /// The Debian package that this system needs, if it is not installed.
-    pub fn missing(self) -> Option<&'static str> {
+    pub fn missing_package(self) -> Option<&'static str> {
         let is_installed = |program: &str| {
             let folders = env::var_os("PATH").unwrap_or_default();
             env::split_paths(&folders).any(|folder| folder.join(program).is_file())
@@ -54,9 +54,9 @@ impl System {
 }
 
 /// Checks that `text` is a system's name, or a prefix of one or more names.
-pub fn named(text: &str) -> Result<&'static str, String> {
+pub fn parse_name_prefix(text: &str) -> Result<&'static str, String> {
     let found = ALL.iter().find(|(name, _)| !text.is_empty() && name.starts_with(text));
-    let (name, _) = found.ok_or_else(|| format!("there are {}", ALL.map(|(name, _)| name).join(", ")))?;
+    let (name, _) = found.ok_or_else(|| format!("the known systems are {}", ALL.map(|(name, _)| name).join(", ")))?;
     Ok(&name[..text.len()])
 }
 
@@ -66,7 +66,13 @@ mod tests {
 
     #[test]
     fn a_prefix_selects_all_systems_that_begin_with_it() {
-        assert_eq!((named("ios"), named("ios-fpaxos"), named("e")), (Ok("ios"), Ok("ios-fpaxos"), Ok("e")));
-        assert!(named("").is_err() && named("consul").unwrap_err().contains("ios-simple, ios-delegated"));
+        assert_eq!(
+            (parse_name_prefix("ios"), parse_name_prefix("ios-fpaxos"), parse_name_prefix("e")),
+            (Ok("ios"), Ok("ios-fpaxos"), Ok("e"))
+        );
+        assert!(
+            parse_name_prefix("").is_err()
+                && parse_name_prefix("consul").unwrap_err().contains("ios-simple, ios-delegated")
+        );
     }
 }

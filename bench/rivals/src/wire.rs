@@ -42,7 +42,7 @@ pub async fn run_connection(
 ) -> Result<(), BoxError> {
     let mut stream = TcpStream::connect(at).await?;
     stream.set_nodelay(true)?;
-    shake_hands(&mut stream, &protocol).await?;
+    perform_handshake(&mut stream, &protocol).await?;
     // The start times of the requests in flight.
     let mut start_times = VecDeque::new();
     let (mut out, mut input) = (Vec::new(), Vec::with_capacity(1 << 16));
@@ -69,7 +69,7 @@ pub async fn run_connection(
         while let Some(length) = protocol.answer_len(&input[consumed..])? {
             consumed += length;
             idle_clients += 1;
-            meter.answered(start_times.pop_front().ok_or("more answers than requests")?, now);
+            meter.record_answer(start_times.pop_front().ok_or("more answers than requests")?, now);
         }
         input.drain(..consumed);
     }
@@ -81,7 +81,7 @@ pub async fn run_connection(
     Ok(())
 }
 
-async fn shake_hands(stream: &mut TcpStream, protocol: &impl Protocol) -> Result<(), BoxError> {
+async fn perform_handshake(stream: &mut TcpStream, protocol: &impl Protocol) -> Result<(), BoxError> {
     let handshake = protocol.handshake();
     if !handshake.is_empty() {
         stream.write_all(&handshake).await?;
@@ -127,7 +127,7 @@ impl Protocol for Floor {
     }
 
     fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        Ok((bytes.len() >= crate::floor::ANSWER).then_some(crate::floor::ANSWER))
+        Ok((bytes.len() >= crate::floor::ANSWER_SIZE).then_some(crate::floor::ANSWER_SIZE))
     }
 }
 

@@ -10,14 +10,14 @@ use std::path::PathBuf;
 const DURATION_MAX: Span = Span::secs(3600);
 
 #[derive(Args, Clone, Debug)]
-pub struct Chaos {
+pub struct ChaosOptions {
     /// Number of members
     #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: u8,
-    /// Time in which faults are injected; the last fault and the final checks take longer
-    #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = length)]
+    /// How long to inject faults; the last fault and the final checks add to this
+    #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     pub length: Span,
-    /// Inject every fault this many times, instead of a fixed time
+    /// Inject every fault this many times, instead of running for a fixed time
     #[arg(long, value_name = "N", conflicts_with = "length", value_parser = clap::value_parser!(u32).range(1..=100))]
     pub cycles: Option<u32>,
     /// Seed for the order, targets, times and strength of the faults [default: random, printed at the start]
@@ -38,7 +38,7 @@ pub struct Chaos {
 }
 
 /// Parses a duration that is greater than zero and at most [`DURATION_MAX`].
-fn length(text: &str) -> Result<Span, String> {
+fn parse_duration(text: &str) -> Result<Span, String> {
     match span(text)? {
         span if span > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),
         span => Ok(span),
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn durations_accept_minutes_and_are_bounded() {
-        assert_eq!((length("3m"), length("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
-        assert_eq!(length("60m"), Ok(Span::secs(3600)));
+        assert_eq!((parse_duration("3m"), parse_duration("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
+        assert_eq!(parse_duration("60m"), Ok(Span::secs(3600)));
         for invalid in ["61m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
-            assert!(length(invalid).is_err(), "{invalid}");
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }
 }

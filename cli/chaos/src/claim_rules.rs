@@ -10,13 +10,13 @@ use iosdb_core::{Revision, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The key prefix of the lock's queue.
-pub const LOCK: &[u8] = b"lock/";
+pub const LOCK_PREFIX: &[u8] = b"lock/";
 /// The key that only the holder of the lock may write. Its value is the fencing token.
-pub const GUARDED: &[u8] = b"guarded";
+pub const FENCED_KEY: &[u8] = b"guarded";
 /// The prefix of the keys that are put with leases.
-pub const LEASED: &[u8] = b"lease/";
+pub const LEASED_PREFIX: &[u8] = b"lease/";
 /// The key to which bursts of large values are written.
-pub const BURST: &[u8] = b"burst";
+pub const BURST_KEY: &[u8] = b"burst";
 /// The longest allowed delay between the end of a lease's TTL and its deletion, excluding the duration of faults.
 const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 
@@ -35,18 +35,18 @@ pub struct LeaseUse {
     pub keys: Vec<Vec<u8>>,
     pub ttl: Span,
     /// When the last successful refresh was sent. The lease must stay valid for a full TTL from then on.
-    pub sent: Time,
+    pub refresh_sent_at: Time,
     /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
-    pub last: Option<Time>,
+    pub refresh_answered_at: Option<Time>,
     /// When the client requested the revocation.
-    pub revoked: Option<Time>,
+    pub revoked_at: Option<Time>,
     /// When the client learned that the lease had expired.
-    pub found_expired: Option<Time>,
+    pub found_expired_at: Option<Time>,
 }
 
 /// The records of the clients with locks and leases.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ClaimRecords {
+pub struct LockAndLeaseRecords {
     pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
     /// The number of writes that were sent after the lock was released and were refused.
@@ -59,7 +59,7 @@ pub struct WatchedChanges {
     /// All changes, in order.
     pub changes: Vec<Change>,
     /// The earliest arrival time of each change.
-    pub arrived: Vec<Time>,
+    pub arrival_times: Vec<Time>,
 }
 
 /// The time from the start of a fault until the cluster had recovered.
@@ -72,20 +72,20 @@ pub struct FaultWindow {
 
 /// Counts of lock holds, refused writes and leases, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ClaimCounts {
+pub struct LockAndLeaseCounts {
     /// How many times a client got the lock.
     pub lock_holds: usize,
     pub refused_writes: u64,
     pub leases: usize,
 }
 
-impl ClaimRecords {
-    pub fn counts(&self) -> ClaimCounts {
-        let ClaimRecords { lock_holds, leases, refused_writes } = self;
-        ClaimCounts { lock_holds: lock_holds.len(), leases: leases.len(), refused_writes: *refused_writes }
+impl LockAndLeaseRecords {
+    pub fn counts(&self) -> LockAndLeaseCounts {
+        let LockAndLeaseRecords { lock_holds, leases, refused_writes } = self;
+        LockAndLeaseCounts { lock_holds: lock_holds.len(), leases: leases.len(), refused_writes: *refused_writes }
     }
 
-    pub fn add(&mut self, other: ClaimRecords) {
+    pub fn merge(&mut self, other: LockAndLeaseRecords) {
         self.lock_holds.extend(other.lock_holds);
         self.leases.extend(other.leases);
         self.refused_writes += other.refused_writes;
@@ -119,7 +119,7 @@ impl ClaimRecords {
     }
 
     fn check_leases(&self, watched: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
-        let deletions = watched.changes.iter().zip(&watched.arrived).filter(|(change, _)| change.value.is_none());
+        let deletions = watched.changes.iter().zip(&watched.arrival_times).filter(|(change, _)| change.value.is_none());
         let deletions: BTreeMap<&[u8], (Revision, Time)> =
             deletions.map(|(change, arrived)| (&change.key[..], (change.revision, *arrived))).collect();
         for lease in &self.leases {
@@ -131,16 +131,17 @@ impl ClaimRecords {
             if key_deletions.len() < lease.keys.len() || key_deletions.iter().any(|(other, _)| *other != revision) {
                 return Err(format!("the keys of one lease, such as {name}, were deleted at different revisions"));
             }
-            if has_clock_fault(fault_windows, lease.sent, arrived) {
+            if has_clock_fault(fault_windows, lease.refresh_sent_at, arrived) {
                 continue;
             }
             // Allow 1 % for clock drift.
-            let earliest = (lease.sent + Span(lease.ttl.0 / 100 * 99)).min(lease.revoked.unwrap_or(Time::NEVER));
-            let ended_by = arrived.min(lease.found_expired.unwrap_or(Time::NEVER));
+            let earliest =
+                (lease.refresh_sent_at + Span(lease.ttl.0 / 100 * 99)).min(lease.revoked_at.unwrap_or(Time::NEVER));
+            let ended_by = arrived.min(lease.found_expired_at.unwrap_or(Time::NEVER));
             if ended_by < earliest {
                 return Err(format!("the lease of {name} ended {} too early", earliest.since(ended_by)));
             }
-            let Some(last_refresh) = lease.last else { continue };
+            let Some(last_refresh) = lease.refresh_answered_at else { continue };
             let overlapping = fault_windows.iter().filter(|fault| fault.from < arrived && fault.until > last_refresh);
             let latest = overlapping
                 .fold(last_refresh + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
@@ -161,9 +162,9 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     let mut queue: BTreeMap<&[u8], Revision> = BTreeMap::new();
     for change in changes {
         match &change.value {
-            Some(value) if change.key.starts_with(LOCK) => _ = queue.insert(&change.key, value.created),
-            None if change.key.starts_with(LOCK) => _ = queue.remove(&change.key[..]),
-            Some(value) if change.key == GUARDED => {
+            Some(value) if change.key.starts_with(LOCK_PREFIX) => _ = queue.insert(&change.key, value.created),
+            None if change.key.starts_with(LOCK_PREFIX) => _ = queue.remove(&change.key[..]),
+            Some(value) if change.key == FENCED_KEY => {
                 let (holder, token) = (queue.values().min().copied(), String::from_utf8_lossy(&value.bytes));
                 if holder.map(|holder| holder.to_string()).as_deref() != Some(&*token) {
                     let holder = holder.map_or("nobody".to_owned(), |holder| format!("the client with {holder}"));
@@ -180,11 +181,11 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
 }
 
 /// Collects the changes to the keys of locks, leases and bursts, which the other clients' history omits.
-pub fn left_out(changes: &[Change]) -> LeftOut {
+pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
     let (mut left_out, mut keys) = (LeftOut::default(), BTreeSet::new());
     let is_left_out = |change: &&Change| {
-        [GUARDED, BURST].contains(&&change.key[..])
-            || [LOCK, LEASED].iter().any(|prefix| change.key.starts_with(prefix))
+        [FENCED_KEY, BURST_KEY].contains(&&change.key[..])
+            || [LOCK_PREFIX, LEASED_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
     };
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();

@@ -4,7 +4,7 @@
 //! had been delayed. Leases are refreshed a few times, and then left to expire. All clients record what they relied on;
 //! [`super::claim_rules`] compares that with the changes that the watches received.
 
-use crate::claim_rules::{ClaimRecords, GUARDED, LEASED, LOCK, LeaseUse, LockHold};
+use crate::claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold};
 use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
 use iosdb_core::{LeaseId, Span};
@@ -29,42 +29,42 @@ const CLEANUP_TIMEOUT: Span = Span::secs(30);
 
 /// The running clients.
 #[derive(Debug)]
-pub struct Claims {
-    threads: Vec<JoinHandle<Result<ClaimRecords, StoreError>>>,
+pub struct LockAndLeaseClients {
+    threads: Vec<JoinHandle<Result<LockAndLeaseRecords, StoreError>>>,
     /// Dropping the senders stops the clients.
     stop_senders: Vec<Sender<()>>,
     endpoints: Vec<String>,
 }
 
-struct ClaimClient {
+struct LockOrLeaseClient {
     number: usize,
     store: Store,
     rng: ChaCha8Rng,
     clock: Clock,
     /// Never receives a message. The channel is closed to stop the client.
     stop_signal: Receiver<()>,
-    records: ClaimRecords,
+    records: LockAndLeaseRecords,
 }
 
-impl Claims {
+impl LockAndLeaseClients {
     pub fn start(endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..LOCK_CLIENTS + LEASE_CLIENTS {
             let mut endpoints = endpoints.to_vec();
             let first = number % endpoints.len();
             endpoints.rotate_left(first);
-            let store =
-                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| CommandError::system("make a client", error))?;
+            let store = Store::new(&endpoints, TIMEOUT.into())
+                .map_err(|error| CommandError::system("create a client", error))?;
             let rng = ChaCha8Rng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0xd134_2543_de82_ef95));
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
-            let client = ClaimClient {
+            let client = LockOrLeaseClient {
                 number,
                 store,
                 rng,
                 clock: Clock::default(),
                 stop_signal,
-                records: ClaimRecords::default(),
+                records: LockAndLeaseRecords::default(),
             };
             let work = move || if number < LOCK_CLIENTS { client.use_lock() } else { client.use_leases() };
             let spawned = std::thread::Builder::new().name(format!("claims-{number}")).spawn(work);
@@ -77,16 +77,16 @@ impl Claims {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Stops the clients, and returns their records, or a violation that one of them saw. Unless `abandoned` is set,
+    /// Stops the clients, and returns their records, or a violation that one of them saw. Unless `is_aborted` is set,
     /// waits until all their locks and leases have ended.
-    pub fn finish(self, abandoned: bool) -> Result<ClaimRecords, String> {
+    pub fn finish(self, is_aborted: bool) -> Result<LockAndLeaseRecords, String> {
         drop(self.stop_senders);
-        let mut merged = ClaimRecords::default();
+        let mut merged = LockAndLeaseRecords::default();
         for thread in self.threads {
             let records = thread.join().map_err(|_| "a client with a lock or a lease has panicked".to_owned())?;
-            merged.add(records.map_err(|error| format!("a client with a lock or a lease cannot go on: {error}"))?);
+            merged.merge(records.map_err(|error| format!("a client with a lock or a lease has failed: {error}"))?);
         }
-        if !abandoned {
+        if !is_aborted {
             await_cleanup(&self.endpoints)?;
         }
         Ok(merged)
@@ -99,12 +99,13 @@ fn await_cleanup(endpoints: &[String]) -> Result<(), String> {
     let mut clock = Clock::default();
     let deadline = clock.now() + CLEANUP_TIMEOUT;
     loop {
-        let remaining = [LOCK, LEASED].map(|prefix| store.range(prefix).keys());
+        let remaining = [LOCK_PREFIX, LEASED_PREFIX].map(|prefix| store.range(prefix).keys());
         let now = clock.now();
         match remaining {
             [Ok(locks), Ok(leased)] if locks.is_empty() && leased.is_empty() => return Ok(()),
             [Ok(locks), Ok(leased)] if now >= deadline => {
-                let key = locks.iter().chain(&leased).next().expect("one is left").escape_ascii().to_string();
+                let key =
+                    locks.iter().chain(&leased).next().expect("at least one key remains").escape_ascii().to_string();
                 return Err(format!("{key} still exists {CLEANUP_TIMEOUT} after its client has ended"));
             }
             _ if now >= deadline => return Err("the keys of locks and leases cannot be read".to_owned()),
@@ -127,7 +128,7 @@ fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, Store
     }
 }
 
-impl ClaimClient {
+impl LockOrLeaseClient {
     /// Waits for a random time. Returns false if the client must stop.
     fn sleep_between(&mut self, min: Span, max: Span) -> bool {
         let now = self.clock.now();
@@ -135,11 +136,11 @@ impl ClaimClient {
         self.stop_signal.recv_timeout(until(now, now + length)) == Err(RecvTimeoutError::Timeout)
     }
 
-    fn use_lock(mut self) -> Result<ClaimRecords, StoreError> {
-        let name = LOCK.strip_suffix(b"/").expect("a prefix of keys");
+    fn use_lock(mut self) -> Result<LockAndLeaseRecords, StoreError> {
+        let name = LOCK_PREFIX.strip_suffix(b"/").expect("the prefix ends with a slash");
         while self.sleep_between(Span::ZERO, Span::millis(100)) {
             let ttl = Span::millis(self.rng.random_range(500..3000));
-            let lock = match self.store.lock(name).ttl(ttl.into()).within(LOCK_TIMEOUT.into()).acquire() {
+            let lock = match self.store.lock(name).ttl(ttl.into()).wait_timeout(LOCK_TIMEOUT.into()).acquire() {
                 Ok(lock) => lock,
                 Err(StoreError::NotObtained(_)) => continue,
                 Err(error) => return Err(error),
@@ -174,7 +175,7 @@ impl ClaimClient {
             }
             if self.rng.random_bool(0.2) {
                 let token = lock.token().to_string();
-                let put = Operation::put(GUARDED, token.as_bytes());
+                let put = Operation::put(FENCED_KEY, token.as_bytes());
                 ignore_transient(self.store.commit(&Transaction::new().when(lock.condition()).then(put)))?;
             } else if !self.sleep_between(POLL_INTERVAL, POLL_INTERVAL) {
                 break;
@@ -188,24 +189,31 @@ impl ClaimClient {
     fn write_late(&mut self, fence: &Fence) -> Result<(), StoreError> {
         self.sleep_between(Span::ZERO, Span::millis(200));
         let token = fence.token.to_string();
-        let put = Operation::put(GUARDED, token.as_bytes());
+        let put = Operation::put(FENCED_KEY, token.as_bytes());
         let late = ignore_transient(self.store.commit(&Transaction::new().when(fence.compare()).then(put)))?;
         self.records.refused_writes += u64::from(late.is_some_and(|late| !late.succeeded));
         Ok(())
     }
 
-    fn use_leases(mut self) -> Result<ClaimRecords, StoreError> {
+    fn use_leases(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let mut count = 0;
         while self.sleep_between(Span::ZERO, Span::millis(300)) {
             count += 1;
             let ttl = Span::millis(self.rng.random_range(300..2000));
             let granted = self.clock.now();
             let Some(lease) = ignore_transient(self.store.grant(ttl.into()))? else { continue };
-            let keys = [1, 2].map(|part| [LEASED, format!("{}/{count}/{part}", self.number).as_bytes()].concat());
+            let keys =
+                [1, 2].map(|part| [LEASED_PREFIX, format!("{}/{count}/{part}", self.number).as_bytes()].concat());
             let put =
                 keys.iter().fold(Transaction::new(), |put, key| put.then(Operation::put_with_lease(key, b"", lease)));
-            let mut lease_use =
-                LeaseUse { keys: keys.to_vec(), ttl, sent: granted, last: None, revoked: None, found_expired: None };
+            let mut lease_use = LeaseUse {
+                keys: keys.to_vec(),
+                ttl,
+                refresh_sent_at: granted,
+                refresh_answered_at: None,
+                revoked_at: None,
+                found_expired_at: None,
+            };
             if ignore_transient(self.store.commit(&put))?.is_some() {
                 self.refresh(lease, &mut lease_use)?;
                 self.records.leases.push(lease_use);
@@ -226,11 +234,11 @@ impl ClaimClient {
             let refresh_sent_at = self.clock.now();
             match self.store.refresh(lease) {
                 Ok(true) => {
-                    (lease_use.sent, refresh_answered_at) =
+                    (lease_use.refresh_sent_at, refresh_answered_at) =
                         (refresh_sent_at, refresh_answered_at.map(|_| self.clock.now()))
                 }
                 Ok(false) => {
-                    lease_use.found_expired = Some(self.clock.now());
+                    lease_use.found_expired_at = Some(self.clock.now());
                     break;
                 }
                 // The refresh may still take effect at any time.
@@ -238,9 +246,9 @@ impl ClaimClient {
                 refreshed => _ = ignore_transient(refreshed)?,
             }
         }
-        lease_use.last = refresh_answered_at;
+        lease_use.refresh_answered_at = refresh_answered_at;
         if self.rng.random_bool(0.3) {
-            lease_use.revoked = Some(self.clock.now());
+            lease_use.revoked_at = Some(self.clock.now());
             ignore_transient(self.store.revoke(lease))?;
         }
         Ok(())

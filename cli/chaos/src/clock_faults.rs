@@ -6,7 +6,7 @@
 //! a node never lets its own time go back.
 
 use crate::{
-    outcome::{FaultOutcome, RunError, failed},
+    outcome::{FaultOutcome, RunError, system_error},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb_client::driver::ask;
@@ -27,17 +27,17 @@ const LIBRARY_DIRS: [&str; 4] =
 const LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump in seconds: from far shorter than a client session's lifetime to longer than it.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
-const JUMPS: usize = 3;
+const JUMP_COUNT: usize = 3;
 /// Timeout for a transfer of leadership.
 const TRANSFER_TIMEOUT: Span = Span::secs(5);
 /// The reasons that a leader logs when it steps down after a jump forward.
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
-const PAUSE: (Span, Span) = (Span::millis(500), Span::millis(1500));
+const JUMP_INTERVAL: (Span, Span) = (Span::millis(500), Span::millis(1500));
 
 /// Makes the clock of one member jump several times, forward and back.
 pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let Some(library) = library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
+    let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
     let id = cluster.pick_member();
     let file = cluster.members.root().join(format!("n{id}.clock"));
     let mut offset = 0;
@@ -51,7 +51,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.start_with_env(id, &environment)?;
     cluster.await_recovery()?;
     let (mut jumps, mut observed_jumps) = (Vec::new(), 0);
-    for _ in 0..JUMPS {
+    for _ in 0..JUMP_COUNT {
         // After the previous jump the member may have stepped down.
         let is_leader = make_leader(cluster, id)?;
         let (before, step_downs) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
@@ -60,7 +60,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         offset += jump;
         set_offset(&file, offset)?;
         jumps.push(format!("{jump:+} s"));
-        cluster.wait_between(PAUSE.0, PAUSE.1)?;
+        cluster.wait_between(JUMP_INTERVAL.0, JUMP_INTERVAL.1)?;
         let after = (cluster.now(), log_time(cluster, id));
         observed_jumps +=
             u64::from(is_leader && (is_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs));
@@ -70,9 +70,9 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.start(id)?;
     let jumps = jumps.join(", ");
     if observed_jumps == 0 {
-        return no_effect(format!("n{id}: {jumps}; log time did not follow, and it did not step down"));
+        return no_effect(format!("n{id}: {jumps}; log time did not jump, and the member did not step down"));
     }
-    took_effect(format!("n{id}, the leader: {jumps}; log time followed {observed_jumps} of them, or it stepped down"))
+    took_effect(format!("n{id}, the leader: {jumps}; {observed_jumps} of them affected log time or caused a step-down"))
 }
 
 /// Whether log time shows a jump of `jump` seconds between `before` and `after`. Both are pairs of real time and log
@@ -118,10 +118,10 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
 fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
     let temporary = file.with_extension("new");
     let written = fs::write(&temporary, format!("{offset:+}\n")).and_then(|()| fs::rename(&temporary, file));
-    written.map_err(|error| failed("set a clock", error))
+    written.map_err(|error| system_error("set a clock", error))
 }
 
-fn library() -> Option<PathBuf> {
+fn find_library() -> Option<PathBuf> {
     let folders = LIBRARY_DIRS.iter().flat_map(|folder| match folder.split_once('*') {
         Some((before, after)) => {
             let architectures = fs::read_dir(before).into_iter().flatten().flatten();

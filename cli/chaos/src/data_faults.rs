@@ -4,8 +4,8 @@
 //! The cluster does not promise to survive more damage than that.
 
 use crate::{
-    files::{copy_directory, files_of},
-    outcome::{FaultOutcome, RunError, failed},
+    files::{copy_directory, list_directory},
+    outcome::{FaultOutcome, RunError, system_error},
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
@@ -21,7 +21,7 @@ const REFUSAL_TIMEOUT: Span = Span::secs(20);
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
 /// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
-pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     cluster.stop(id)?;
     let data = cluster.members.get(id).data.clone();
@@ -29,7 +29,7 @@ pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let mut found_problems = Vec::new();
     for _ in 0..FLIP_ATTEMPTS {
         for _ in 0..cluster.rng.random_range(1..4) {
-            flipped += usize::from(flip_one(cluster, &data)?);
+            flipped += usize::from(flip_one_bit(cluster, &data)?);
         }
         found_problems = problems(&data)?;
         if !found_problems.is_empty() {
@@ -44,18 +44,18 @@ pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 }
 
 /// Flips one bit of a random nonzero byte; returns false if the randomly chosen file has no such byte.
-fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
-    let mut files = files_of(&data.join("log"))?;
-    files.extend(files_of(&data.join("snap"))?);
+fn flip_one_bit(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
+    let mut files = list_directory(&data.join("log"))?;
+    files.extend(list_directory(&data.join("snap"))?);
     let Some(path) = files.get(cluster.rng.random_range(0..files.len().max(1))) else { return Ok(false) };
-    let mut bytes = fs::read(path).map_err(|error| failed("read a file to be damaged", error))?;
+    let mut bytes = fs::read(path).map_err(|error| system_error("read a file to be damaged", error))?;
     let nonzero_offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     if nonzero_offsets.is_empty() {
         return Ok(false);
     }
     let position = nonzero_offsets[cluster.rng.random_range(0..nonzero_offsets.len())];
     bytes[position] ^= 1 << cluster.rng.random_range(0..8);
-    fs::write(path, bytes).map_err(|error| failed("damage a file", error))?;
+    fs::write(path, bytes).map_err(|error| system_error("damage a file", error))?;
     Ok(true)
 }
 
@@ -64,19 +64,19 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     let id = cluster.pick_member();
     cluster.stop(id)?;
     let data = cluster.members.get(id).data.clone();
-    let mut segments = files_of(&data.join("log"))?;
+    let mut segments = list_directory(&data.join("log"))?;
     segments.shuffle(&mut cluster.rng);
     let mut proof = None;
     for segment in segments {
-        let bytes = fs::read(&segment).map_err(|error| failed("read a segment", error))?;
-        fs::remove_file(&segment).map_err(|error| failed("remove a segment", error))?;
+        let bytes = fs::read(&segment).map_err(|error| system_error("read a segment", error))?;
+        fs::remove_file(&segment).map_err(|error| system_error("remove a segment", error))?;
         if let Some(problem) = problems(&data)?.into_iter().next() {
             let name = segment.file_name().unwrap_or_default().to_string_lossy().into_owned();
             proof = Some(format!("n{id}, {name} removed: {problem}"));
             break;
         }
         // The member does not need this segment, so restore it and try the next one.
-        fs::write(&segment, bytes).map_err(|error| failed("put a segment back", error))?;
+        fs::write(&segment, bytes).map_err(|error| system_error("put a segment back", error))?;
     }
     restart_damaged(cluster, id)?;
     match proof {
@@ -133,14 +133,14 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Starts a member without its directory, with an empty one, and with a newly formatted one. The member must exit with
 /// an error in all three cases. Afterwards its directory is restored.
-pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
     let original = cluster.members.root().join(format!("n{id}-own"));
     cluster.stop(id)?;
     rename(&data, &original)?;
     expect_usage_error(cluster, id, "does not exist")?;
-    fs::create_dir(&data).map_err(|error| failed("make a directory", error))?;
+    fs::create_dir(&data).map_err(|error| system_error("make a directory", error))?;
     expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
     let reason = expect_refusal(cluster, id, "empty or replaced")?;
@@ -179,9 +179,9 @@ fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &st
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), RunError> {
-    fs::rename(from, to).map_err(|error| failed(&format!("move {}", from.display()), error))
+    fs::rename(from, to).map_err(|error| system_error(&format!("move {}", from.display()), error))
 }
 
 fn remove(path: &Path) -> Result<(), RunError> {
-    fs::remove_dir_all(path).map_err(|error| failed(&format!("remove {}", path.display()), error))
+    fs::remove_dir_all(path).map_err(|error| system_error(&format!("remove {}", path.display()), error))
 }

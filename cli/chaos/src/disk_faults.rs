@@ -4,8 +4,8 @@
 //! slow syncs are injected with `strace`, which makes system calls of a running process fail or wait.
 
 use crate::{
-    files::{copy_directory, size_of},
-    outcome::{FaultOutcome, RunError, failed},
+    files::{copy_directory, directory_size},
+    outcome::{FaultOutcome, RunError, system_error},
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::exit::Exit;
@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Free space in bytes on the small disk after the data of the member has been copied to it.
-const FREE_SPACE: u64 = 6 << 20;
+const FREE_BYTES: u64 = 6 << 20;
 /// Sizes of the writes that fill the disk. The last ones are small, so that no free byte remains.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
 /// Timeout for the member to run out of disk space and report it.
@@ -27,7 +27,7 @@ const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
-const FULL_MESSAGE: &str = "disk is full";
+const DISK_FULL_MESSAGE: &str = "disk is full";
 /// The delay added to each sync of a stuck disk, and the shortest and longest duration of the fault.
 const SYNC_DELAY: Span = Span::millis(1200);
 const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
@@ -68,7 +68,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let original = cluster.members.get(id).data.clone();
     let mount_point = cluster.members.root().join(format!("n{id}-small"));
     // The log still grows a little until the member has stopped.
-    let disk = match SmallDisk::mount(&mount_point, size_of(&original)? + 2 * FREE_SPACE) {
+    let disk = match SmallDisk::mount(&mount_point, directory_size(&original)? + 2 * FREE_BYTES) {
         Ok(disk) => disk,
         Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
     };
@@ -85,7 +85,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
     let full_for = outcome?;
     cluster.stop(id)?;
-    fs::remove_dir_all(&original).map_err(|error| failed("remove an old directory", error))?;
+    fs::remove_dir_all(&original).map_err(|error| system_error("remove an old directory", error))?;
     copy_directory(&data, &original)?;
     cluster.members.get_mut(id).data = original;
     drop(disk);
@@ -102,16 +102,16 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// after the report; `None` if there was no report.
 fn fill_and_free(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>, RunError> {
     cluster.await_recovery()?;
-    let mut file = File::create(filler).map_err(|error| failed("fill a disk", error))?;
+    let mut file = File::create(filler).map_err(|error| system_error("fill a disk", error))?;
     for size in CHUNK_SIZES {
         // Write until a write fails because the disk is full.
         while file.write_all(&vec![b'x'; size]).is_ok() {}
     }
     let is_logged =
-        cluster.wait_until(FULL_DISK_TIMEOUT, |cluster| cluster.members.get(id).log().contains(FULL_MESSAGE))?;
+        cluster.wait_until(FULL_DISK_TIMEOUT, |cluster| cluster.members.get(id).log().contains(DISK_FULL_MESSAGE))?;
     let length = if is_logged { Some(cluster.wait_between(FULL_DURATION.0, FULL_DURATION.1)?) } else { None };
     drop(file);
-    fs::remove_file(filler).map_err(|error| failed("make room on a disk", error))?;
+    fs::remove_file(filler).map_err(|error| system_error("free space on a disk", error))?;
     cluster.await_recovery()?;
     Ok(length)
 }
@@ -126,7 +126,7 @@ impl Strace {
     /// Attaches to all threads of a member. The inner error is the reason why `strace` does not work here.
     fn attach(cluster: &mut TestCluster, id: u8, call: &str, fault: &str) -> Result<Result<Self, String>, RunError> {
         let Some(pid) = cluster.members.get(id).pid() else {
-            return Err(RunError::Violation(format!("n{id} does not run")));
+            return Err(RunError::Violation(format!("n{id} is not running")));
         };
         let trace = cluster.members.root().join(format!("n{id}.strace"));
         let inject = format!("inject={call}:{fault}");
@@ -140,7 +140,7 @@ impl Strace {
         let mut strace = Self { child, trace };
         // The member is under load, so strace soon sees system calls, unless it cannot attach and exits.
         let has_exited_or_injected =
-            cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
+            cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_exited() || strace.injections() > 0)?;
         if strace.injections() > 0 || !has_exited_or_injected {
             return Ok(Ok(strace));
         }
@@ -149,7 +149,7 @@ impl Strace {
         Ok(Err(format!("strace cannot trace a member: {last_line}")))
     }
 
-    fn has_ended(&mut self) -> bool {
+    fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
@@ -165,7 +165,7 @@ impl Strace {
     }
 
     fn terminate(&mut self) {
-        if !self.has_ended() {
+        if !self.has_exited() {
             let pid = rustix::process::Pid::from_child(&self.child);
             // SIGTERM makes strace detach cleanly. An error means that it has already ended.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
@@ -196,7 +196,7 @@ const TRANSIENT_ERROR_DURATION: (Span, Span) = (Span::millis(200), Span::millis(
 pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    let (call, error, message) = *INJECTED_ERRORS.choose(&mut cluster.rng).expect("there are some");
+    let (call, error, message) = *INJECTED_ERRORS.choose(&mut cluster.rng).expect("the list is not empty");
     let strace = match Strace::attach(cluster, id, call, &format!("error={error}"))? {
         Ok(strace) => strace,
         Err(why) => return skipped(why),
@@ -207,11 +207,11 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         strace.detach();
         if let Some(status) = cluster.members.get_mut(id).exit_status() {
             return Err(RunError::Violation(format!(
-                "{victim}: {call} failed with {error}, and it ended with {status}"
+                "{victim}: {call} failed with {error}, and the member exited with {status}"
             )));
         }
         cluster.await_recovery()?;
-        return took_effect(format!("{victim}: {injections} {call} failed with {error}, and it went on"));
+        return took_effect(format!("{victim}: {injections} {call} failed with {error}, and the member kept running"));
     };
     let mut exit_status = None;
     let condition = format!("{victim} stops after {call} failed with {error}");
@@ -226,7 +226,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     if code != Some(Exit::Disk as i32) || !last_line.contains(message) {
         let expected_code = Exit::Disk as i32;
         return Err(RunError::Violation(format!(
-            "{victim}: {call} failed, it ended with {code:?}, not {expected_code}: {last_line}"
+            "{victim}: {call} failed, and the member exited with {code:?}, not {expected_code}: {last_line}"
         )));
     }
     cluster.wait_between(Span::millis(100), Span::millis(1500))?;

@@ -5,21 +5,21 @@ use iosdb_core::{Span, Time};
 /// Tracks the time between consecutive answers, regardless of which client received them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Gaps {
-    last: Option<Time>,
+    last_answer_at: Option<Time>,
     answers: u64,
     longest: (Span, Time),
 }
 
 impl Gaps {
     /// Records an answer. Times come from several threads and may be slightly out of order.
-    pub fn answered(&mut self, at: Time) {
-        if let Some(last) = self.last {
-            let gap = at.since(last);
+    pub fn record_answer(&mut self, at: Time) {
+        if let Some(last_answer_at) = self.last_answer_at {
+            let gap = at.since(last_answer_at);
             if gap > self.longest.0 {
                 self.longest = (gap, at);
             }
         }
-        self.last = self.last.max(Some(at));
+        self.last_answer_at = self.last_answer_at.max(Some(at));
         self.answers += 1;
     }
 
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn the_longest_gap_between_answers_is_kept() {
         let mut gaps = Gaps::default();
-        [5, 9, 8, 20, 21].into_iter().for_each(|at| gaps.answered(Time(at)));
+        [5, 9, 8, 20, 21].into_iter().for_each(|at| gaps.record_answer(Time(at)));
         assert_eq!((gaps.longest(), gaps.answers()), ((Span(11), Time(20)), 5));
     }
 }

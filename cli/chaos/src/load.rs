@@ -5,9 +5,9 @@
 //! exist at the end.
 
 use crate::{
-    arguments::Chaos,
-    claim_rules::{ClaimRecords, WatchedChanges, left_out},
-    claims::Claims,
+    arguments::ChaosOptions,
+    claim_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
+    claims::LockAndLeaseClients,
     gaps::Gaps,
     watchers::Watchers,
 };
@@ -35,7 +35,7 @@ use std::{
 };
 
 /// The number of keys that all clients share.
-const KEYS: u64 = 5;
+const KEY_COUNT: u64 = 5;
 /// Maximum number of operations in a run, because they all stay in memory until they are checked.
 const OPERATIONS_MAX: u64 = 500_000;
 /// The shortest time between the starts of two operations of a client.
@@ -48,7 +48,7 @@ const LOOKUP_TIMEOUT: Span = Span::secs(60);
 
 /// Operations by outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
+pub struct OutcomeCounts {
     pub done: u64,
     /// Operations that certainly had no effect.
     pub not_done: u64,
@@ -58,25 +58,26 @@ pub struct Counts {
 
 /// State that the client threads share with [`Load`].
 #[derive(Debug, Default)]
-struct Shared {
-    stop: AtomicBool,
+struct SharedState {
+    should_stop: AtomicBool,
     done: AtomicU64,
     not_done: AtomicU64,
     unknown: AtomicU64,
     /// The gaps between answers that need a quorum. Stale reads do not count: a single member can answer them.
     gaps: Mutex<Gaps>,
-    /// Set if the run was abandoned. The clients then skip the final check of the keys.
-    abandoned: AtomicBool,
+    /// Set if the run was aborted. The clients then skip the final check of the keys.
+    is_aborted: AtomicBool,
 }
 
 /// The running clients.
 #[derive(Debug)]
 pub struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     threads: Vec<JoinHandle<Result<ClientRecord, CommandError>>>,
     /// Dropping a sender wakes its client from the pause between two operations.
     stop_senders: Vec<Sender<()>>,
-    others: Option<(Claims, Watchers)>,
+    /// `None` after [`Load::finish`].
+    extra_clients: Option<(LockAndLeaseClients, Watchers)>,
 }
 
 /// The result of one client.
@@ -84,8 +85,9 @@ pub struct Load {
 struct ClientRecord {
     history: History,
     /// Acknowledged keys that do not exist at the end.
-    lost: Vec<String>,
-    kept: Vec<String>,
+    lost_keys: Vec<String>,
+    /// The keys that were put exactly once, by an acknowledged write.
+    write_once_keys: Vec<String>,
 }
 
 /// The results of all clients together.
@@ -94,24 +96,24 @@ pub struct Observations {
     /// The merged history, with the effects of the lock and lease clients removed. All clients use the same clock.
     pub history: History,
     /// Acknowledged keys that do not exist at the end.
-    pub lost: Vec<String>,
+    pub lost_keys: Vec<String>,
     /// The number of acknowledged keys that must exist.
-    pub kept: usize,
+    pub write_once_keys: usize,
     /// Operations by outcome, without the final check of the keys.
-    pub counts: Counts,
+    pub counts: OutcomeCounts,
     /// The longest time without an answer, and the time when it ended.
     pub longest_gap: (Span, Time),
     /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
     /// The records of the lock and lease clients, or a violation that one of them saw.
-    pub claimed: Result<ClaimRecords, String>,
+    pub locks_and_leases: Result<LockAndLeaseRecords, String>,
 }
 
 impl Load {
-    pub fn start(chaos: &Chaos, endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
+    pub fn start(chaos: &ChaosOptions, endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
         let clients = u64::from(chaos.clients);
         let interval = INTERVAL_MIN.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(SharedState::default());
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..clients {
             let (stop_sender, stop_signal) = channel();
@@ -123,12 +125,12 @@ impl Load {
                 .spawn(move || worker.work(interval, operations_max, &stop_signal));
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
-        let others = (Claims::start(endpoints, seed)?, Watchers::start(endpoints)?);
-        Ok(Self { shared, threads, stop_senders, others: Some(others) })
+        let extra_clients = (LockAndLeaseClients::start(endpoints, seed)?, Watchers::start(endpoints)?);
+        Ok(Self { shared, threads, stop_senders, extra_clients: Some(extra_clients) })
     }
 
     /// The operations so far, by outcome.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> OutcomeCounts {
         self.shared.counts()
     }
 
@@ -139,45 +141,53 @@ impl Load {
 
     /// Whether a client thread has ended early.
     pub fn has_ended(&self) -> bool {
-        let claims_ended = self.others.as_ref().is_some_and(|(claims, _)| claims.has_ended());
+        let claims_ended = self.extra_clients.as_ref().is_some_and(|(claims, _)| claims.has_ended());
         claims_ended || self.threads.iter().any(JoinHandle::is_finished)
     }
 
     /// Stops the load, checks that all acknowledged keys exist, and returns the results. All faults must have ended.
-    /// If `abandoned` is set, the keys are not checked.
-    pub fn finish(&mut self, abandoned: bool) -> Result<Observations, CommandError> {
-        self.shared.abandoned.store(abandoned, Ordering::Release);
+    /// If `is_aborted` is set, the keys are not checked.
+    pub fn finish(&mut self, is_aborted: bool) -> Result<Observations, CommandError> {
+        self.shared.is_aborted.store(is_aborted, Ordering::Release);
         let counts = self.counts();
         let longest_gap = self.shared.gaps().longest();
-        self.shared.stop.store(true, Ordering::Release);
+        self.shared.should_stop.store(true, Ordering::Release);
         self.stop_senders.clear();
-        let (mut histories, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut histories, mut lost_keys, mut write_once_keys) = (Vec::new(), Vec::new(), Vec::new());
         for thread in std::mem::take(&mut self.threads) {
-            let record = thread.join().map_err(|_| CommandError::system("go on", "a client has panicked"))??;
+            let record = thread.join().map_err(|_| CommandError::system("continue", "a client has panicked"))??;
             histories.push(record.history);
-            lost.extend(record.lost);
-            kept.extend(record.kept);
+            lost_keys.extend(record.lost_keys);
+            write_once_keys.extend(record.write_once_keys);
         }
-        let (claims, watchers) = self.others.take().expect("the load finishes once");
-        let claimed = claims.finish(abandoned);
-        let watched = watchers.finish(&kept, abandoned);
-        let left_out = watched.as_ref().map(|seen| left_out(&seen.changes)).unwrap_or_default();
+        let (claims, watchers) = self.extra_clients.take().expect("the load finishes once");
+        let locks_and_leases = claims.finish(is_aborted);
+        let watched = watchers.finish(&write_once_keys, is_aborted);
+        let left_out = watched.as_ref().map(|seen| changes_outside_history(&seen.changes)).unwrap_or_default();
         let history = History::merge(histories, &left_out);
-        Ok(Observations { history, lost, kept: kept.len(), counts, longest_gap, watched, claimed })
+        Ok(Observations {
+            history,
+            lost_keys,
+            write_once_keys: write_once_keys.len(),
+            counts,
+            longest_gap,
+            watched,
+            locks_and_leases,
+        })
     }
 }
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.shared.abandoned.store(true, Ordering::Release);
-        self.shared.stop.store(true, Ordering::Release);
+        self.shared.is_aborted.store(true, Ordering::Release);
+        self.shared.should_stop.store(true, Ordering::Release);
     }
 }
 
-impl Shared {
-    fn counts(&self) -> Counts {
+impl SharedState {
+    fn counts(&self) -> OutcomeCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Acquire);
-        Counts { done: read(&self.done), not_done: read(&self.not_done), unknown: read(&self.unknown) }
+        OutcomeCounts { done: read(&self.done), not_done: read(&self.not_done), unknown: read(&self.unknown) }
     }
 
     fn gaps(&self) -> MutexGuard<'_, Gaps> {
@@ -193,9 +203,10 @@ struct Worker {
     clock: Clock,
     rng: ChaCha8Rng,
     history: History,
-    kept: Vec<String>,
-    count: u64,
-    shared: Arc<Shared>,
+    /// The keys that were put exactly once, by an acknowledged write.
+    write_once_keys: Vec<String>,
+    operation_count: u64,
+    shared: Arc<SharedState>,
 }
 
 impl Worker {
@@ -204,7 +215,7 @@ impl Worker {
         clients: u64,
         endpoints: &[String],
         seed: u64,
-        shared: Arc<Shared>,
+        shared: Arc<SharedState>,
     ) -> Result<Self, CommandError> {
         let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
         // Each client starts with a different member.
@@ -215,12 +226,12 @@ impl Worker {
         Ok(Self {
             number,
             clients,
-            client: client.map_err(|error| CommandError::system("make a client", error))?,
+            client: client.map_err(|error| CommandError::system("create a client", error))?,
             clock: Clock::default(),
             rng: ChaCha8Rng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             history: History::new(),
-            kept: Vec::new(),
-            count: 0,
+            write_once_keys: Vec::new(),
+            operation_count: 0,
             shared,
         })
     }
@@ -231,7 +242,7 @@ impl Worker {
         operations_max: u64,
         stop_signal: &Receiver<()>,
     ) -> Result<ClientRecord, CommandError> {
-        while !self.shared.stop.load(Ordering::Acquire) && self.count < operations_max {
+        while !self.shared.should_stop.load(Ordering::Acquire) && self.operation_count < operations_max {
             let next_due = self.clock.now() + interval;
             self.run_operation()?;
             // Nothing is ever sent on this channel: this sleeps until the next operation is due, or until the sender is
@@ -240,21 +251,23 @@ impl Worker {
         }
         // The sender is dropped after the last fault. A client that has finished early waits here until then.
         let _ = stop_signal.recv();
-        let mut lost = Vec::new();
-        let keys_to_check = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };
+        let mut lost_keys = Vec::new();
+        let keys_to_check =
+            if self.shared.is_aborted.load(Ordering::Acquire) { Vec::new() } else { self.write_once_keys.clone() };
         for key in keys_to_check {
             if !self.key_exists(&key)? {
-                lost.push(key);
+                lost_keys.push(key);
             }
         }
-        Ok(ClientRecord { history: self.history, kept: self.kept, lost })
+        Ok(ClientRecord { history: self.history, write_once_keys: self.write_once_keys, lost_keys })
     }
 
     /// Sends one random operation and counts its outcome.
     fn run_operation(&mut self) -> Result<(), CommandError> {
-        self.count += 1;
-        let kept_key = self.count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.count));
-        let request = match &kept_key {
+        self.operation_count += 1;
+        let write_once_key =
+            self.operation_count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.operation_count));
+        let request = match &write_once_key {
             Some(key) => vec![Verb::Put { key: key.as_str().into(), value: "here".into() }],
             None => self.random_request(),
         };
@@ -264,14 +277,14 @@ impl Worker {
             _ => ReadMode::Leader,
         };
         let needs_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
-        let has_short_timeout = kept_key.is_none() && self.rng.random_bool(0.2);
+        let has_short_timeout = write_once_key.is_none() && self.rng.random_bool(0.2);
         let timeout = if has_short_timeout { SHORT_TIMEOUT } else { TIMEOUT };
         let counter = match self.ask(request, mode, timeout)? {
             history::Outcome::Done { .. } => {
                 if needs_quorum {
-                    self.shared.gaps().answered(self.clock.now());
+                    self.shared.gaps().record_answer(self.clock.now());
                 }
-                self.kept.extend(kept_key);
+                self.write_once_keys.extend(write_once_key);
                 &self.shared.done
             }
             history::Outcome::NotDone => &self.shared.not_done,
@@ -282,20 +295,25 @@ impl Worker {
     }
 
     fn random_request(&mut self) -> Vec<Verb> {
-        let key: Data = format!("k{}", self.rng.random_range(0..KEYS)).as_str().into();
-        let value: Data = format!("{}-{}", self.number, self.count).as_str().into();
+        let key: Data = format!("k{}", self.rng.random_range(0..KEY_COUNT)).as_str().into();
+        let value: Data = format!("{}-{}", self.number, self.operation_count).as_str().into();
         match self.rng.random_range(0..20) {
             0..7 => vec![Verb::Get { key }],
             7..12 => vec![Verb::Put { key, value }],
             12..15 => {
                 let (writer, lag) = (self.rng.random_range(0..self.clients), self.rng.random_range(0..5));
-                let expected = format!("{writer}-{}", self.count.saturating_sub(lag));
+                let expected = format!("{writer}-{}", self.operation_count.saturating_sub(lag));
                 vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
             15 => vec![Verb::Delete { key }],
             16 => vec![Verb::Exists { key }],
             17 => vec![Verb::Count],
-            18 => vec![Verb::List { prefix: "k".into(), limit: 3, from: key, keys_only: self.count.is_multiple_of(2) }],
+            18 => vec![Verb::List {
+                prefix: "k".into(),
+                limit: 3,
+                from: key,
+                keys_only: self.operation_count.is_multiple_of(2),
+            }],
             _ => vec![Verb::Get { key: key.clone() }, Verb::Put { key, value }, Verb::Count],
         }
     }
@@ -324,9 +342,8 @@ impl Worker {
         };
         let outcome = self.client.call(execution_mode, payload, timeout);
         let outcome = match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
-            Outcome::Done { revision, reply } => {
-                store::done(&verbs, revision, &reply).map_err(|error| CommandError::system("read an answer", error))?
-            }
+            Outcome::Done { revision, reply } => store::decode_outcome(&verbs, revision, &reply)
+                .map_err(|error| CommandError::system("read an answer", error))?,
             Outcome::NotDone { .. } => history::Outcome::NotDone,
             Outcome::Unknown { .. } => history::Outcome::Unknown,
         };

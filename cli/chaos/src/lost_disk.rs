@@ -1,7 +1,7 @@
 //! The fault `lost-disk`: a member loses its data permanently, and an empty directory replaces it.
 
 use crate::{
-    outcome::{FaultOutcome, RunError, failed},
+    outcome::{FaultOutcome, RunError, system_error},
     process_faults::kill_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
@@ -26,7 +26,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let old_disk = await_voter(cluster, id, None)?;
     kill_member(cluster, id)?;
     let data = cluster.members.get(id).data.clone();
-    fs::remove_dir_all(&data).map_err(|error| failed(&format!("remove {}", data.display()), error))?;
+    fs::remove_dir_all(&data).map_err(|error| system_error(&format!("remove {}", data.display()), error))?;
     let others: Vec<u8> = cluster.members.ids().filter(|other| *other != id).collect();
     cluster.require(RECOVERY_TIMEOUT, &format!("the others notice that n{id} is gone"), |cluster| {
         let has_noticed = |other: &u8| {

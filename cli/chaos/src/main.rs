@@ -43,16 +43,16 @@ mod run;
 mod abuse;
 mod overload;
 
-use abuse::BenchAbuse;
-use arguments::Chaos;
+use abuse::AbuseOptions;
+use arguments::ChaosOptions;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use iosdb::{
     exit::{CommandError, Exit},
     logging,
-    options::{Format, GLOBAL, Global, without_empty_variable},
+    options::{Format, GLOBAL_HEADING, Global, without_empty_variable},
     output,
 };
-use overload::BenchOverload;
+use overload::OverloadOptions;
 use std::process::ExitCode;
 
 const EXAMPLES: &str = "\
@@ -66,11 +66,11 @@ Examples:
 #[command(name = "ios-chaos", version, before_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(flatten)]
-    chaos: Chaos,
+    chaos: ChaosOptions,
     #[command(flatten)]
     global: Global,
     /// Same as `--output json`
-    #[arg(long, global = true, help_heading = GLOBAL)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     json: bool,
     #[command(subcommand)]
     command: Option<Command>,
@@ -84,14 +84,14 @@ enum Command {
     /// too high.
     #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
                              ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
-    Abuse(BenchAbuse),
+    Abuse(AbuseOptions),
     /// Measure a temporary cluster at 0.5 to 10 times the capacity of a narrow link or a slow disk
     ///
     /// Each write has the deadline of --timeout. The exit code is 8 if goodput falls, refreshes of a lease are slow,
     /// the load causes an election, or outcomes are unknown or wrong.
     #[command(before_help = "Examples:\n  ios-chaos overload --plot overload.svg\n  \
                              ios-chaos overload --bottleneck disk --mbits 40 --timeout 2s")]
-    Overload(BenchOverload),
+    Overload(OverloadOptions),
 }
 
 fn main() -> ExitCode {

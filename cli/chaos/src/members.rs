@@ -2,7 +2,7 @@
 
 use crate::relay::Relay;
 use iosdb::{exit::CommandError, own_path};
-use iosdb_harness::{Addresses, LocalCluster, configuration, own_address};
+use iosdb_harness::{Addresses, LocalCluster, configuration, unique_loopback_address};
 use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 
 /// A port without a listener.
@@ -11,10 +11,10 @@ const CLOSED_PORT: u16 = 7999;
 /// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
 /// `settings`. The addresses do not depend on `seed`, so that two runs with the same seed share no port.
 pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(LocalCluster, Relay), CommandError> {
-    let direct: Vec<Addresses> = (0..nodes).map(|_| Addresses::on(own_address())).collect();
+    let direct: Vec<Addresses> = (0..nodes).map(|_| Addresses::on_host(unique_loopback_address())).collect();
     let peers: Vec<SocketAddr> = direct.iter().map(|member| member.peer).collect();
-    let relay =
-        Relay::start(&peers, own_address(), seed).map_err(|error| CommandError::system("start the relay", error))?;
+    let relay = Relay::start(&peers, unique_loopback_address(), seed)
+        .map_err(|error| CommandError::system("start the relay", error))?;
     let mut cluster = LocalCluster::prepare(&own_path()?, root, settings, &direct)?;
     for id in cluster.ids() {
         let mut relayed = direct.clone();

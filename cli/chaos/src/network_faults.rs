@@ -45,7 +45,7 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
     let length = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
     let (length, after) = (length?, cluster.relay.stats());
-    let bytes = (after.lost - before.lost) + (after.held - before.held);
+    let bytes = (after.dropped_bytes - before.dropped_bytes) + (after.held_bytes - before.held_bytes);
     let effect = if drops_bytes { "lost" } else { "held" };
     if bytes == 0 {
         no_effect(format!("nothing was sent {links}"))
@@ -56,11 +56,11 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
 
 /// Holds back all bytes on all links for a while.
 pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let before = cluster.relay.stats().held;
+    let before = cluster.relay.stats().held_bytes;
     set_all_links(cluster, |_| LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     let length = cluster.wait_between(STALL_DURATION.0, STALL_DURATION.1);
     cluster.relay.heal();
-    let (length, bytes) = (length?, cluster.relay.stats().held - before);
+    let (length, bytes) = (length?, cluster.relay.stats().held_bytes - before);
     if bytes == 0 {
         no_effect("nothing was sent")
     } else {
@@ -69,12 +69,12 @@ pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 }
 
 /// Slows down all links for a while.
-pub fn slow(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let before = cluster.relay.stats().delayed;
+pub fn slow_network(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let before = cluster.relay.stats().delayed_chunks;
     slow_all_links(cluster);
     let length = cluster.wait_between(DURATION.0, DURATION.1);
     cluster.relay.heal();
-    let (length, chunks) = (length?, cluster.relay.stats().delayed - before);
+    let (length, chunks) = (length?, cluster.relay.stats().delayed_chunks - before);
     if chunks == 0 {
         no_effect("nothing was sent")
     } else {
@@ -103,7 +103,7 @@ fn set_all_links(cluster: &mut TestCluster, mut conditions: impl FnMut(&mut Test
 
 /// Closes the connections of random pairs of members, one pair after the other.
 pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let before = cluster.relay.resets();
+    let before = cluster.relay.reset_count();
     let ids = cluster.members.ids();
     for _ in 0..cluster.rng.random_range(3..12) {
         let a = cluster.rng.random_range(ids.clone());
@@ -111,7 +111,7 @@ pub fn reset(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         cluster.relay.reset(a, b);
         cluster.wait_between(Span::millis(20), Span::millis(300))?;
     }
-    match cluster.relay.resets() - before {
+    match cluster.relay.reset_count() - before {
         0 => no_effect("there were no connections"),
         broken => took_effect(format!("{broken} connections broken")),
     }

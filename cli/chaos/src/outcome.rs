@@ -38,6 +38,6 @@ impl From<LaunchError> for RunError {
 }
 
 /// Wraps an operating system error. `action` is the failed action, as in "list a directory".
-pub fn failed(action: &str, error: impl std::fmt::Display) -> RunError {
+pub fn system_error(action: &str, error: impl std::fmt::Display) -> RunError {
     RunError::Failed(CommandError::system(action, error))
 }

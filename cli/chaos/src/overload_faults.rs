@@ -1,8 +1,8 @@
 //! Overload faults: a burst of large values is written without a bottleneck, over narrow links, or to slow disks.
 
 use crate::{
-    claim_rules::BURST,
-    outcome::{FaultOutcome, RunError, failed},
+    claim_rules::BURST_KEY,
+    outcome::{FaultOutcome, RunError, system_error},
     slow_disk::SlowDisks,
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
@@ -30,10 +30,10 @@ pub fn burst(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Limits the bandwidth of all links, and writes a burst.
 pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let (rate, before) = (cluster.rng.random_range(BOTTLENECK_RATE), cluster.relay.stats().throttled);
+    let (rate, before) = (cluster.rng.random_range(BOTTLENECK_RATE), cluster.relay.stats().throttled_bytes);
     cluster.relay.limit(Some(rate));
     let (_, summary) = write_burst(cluster, rate as usize)?;
-    match cluster.relay.stats().throttled - before {
+    match cluster.relay.stats().throttled_bytes - before {
         0 => no_effect("nothing was sent"),
         bytes => took_effect(format!("{bytes} bytes passed links of {} kB/s; {summary}", rate / 1000)),
     }
@@ -56,7 +56,7 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     // The throttling library stays loaded until a member restarts, but does nothing without a limit.
     disks.limit(None)?;
     let (_, summary) = written?;
-    match disks.throttled()? {
+    match disks.throttled_bytes()? {
         0 => no_effect("no write was slowed down: a statically linked program ignores LD_PRELOAD"),
         bytes => took_effect(format!("{bytes} bytes went to disks of {} kB/s; {summary}", rate / 1000)),
     }
@@ -67,20 +67,20 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String), RunError> {
     let value = vec![b'x'; cluster.rng.random_range(VALUE_SIZE)];
     let count = bytes / value.len();
-    let put = encode(&[Operation::put(BURST, &value)]).expect("it is within the limits");
+    let put = encode(&[Operation::put(BURST_KEY, &value)]).expect("the request is not too large");
     let client = Driver::new(&cluster.members.endpoints(), ClientOptions::default().into());
-    let mut client = client.map_err(|error| failed("make a client", error))?;
+    let mut client = client.map_err(|error| system_error("create a client", error))?;
     let started_at = cluster.now();
     let deadline = client.now() + ANSWER_TIMEOUT;
     (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
-        client.turn(None).map_err(|error| failed("wait for answers", error))?;
+        client.turn(None).map_err(|error| system_error("wait for answers", error))?;
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
     let elapsed = format_span(cluster.now().since(started_at));
     let deadline = client.now() + ANSWER_TIMEOUT;
-    client.close(deadline).map_err(|error| failed("close a client", error))?;
+    client.close(deadline).map_err(|error| system_error("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
     let summary = format!("{done} of {count} values of {} kB written in {elapsed}", value.len() / 1000);
     // A cluster may refuse a write, but it must answer.

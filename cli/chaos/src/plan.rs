@@ -25,19 +25,19 @@ pub enum Fault {
     /// One member cannot send to others, or cannot receive from them.
     OneWay,
     /// All messages between members are held back and arrive late.
-    Stall,
+    NetworkStall,
     /// Links have delay, jitter and little bandwidth.
-    Slow,
+    SlowNetwork,
     /// Connections between members are closed repeatedly.
-    Reset,
+    ConnectionReset,
     /// Bits in the files of a stopped member are flipped.
-    Flip,
+    BitFlip,
     /// A log file of a stopped member is deleted.
     LostSegment,
     /// The directory of a member is replaced by an old copy.
     OldCopy,
     /// The directory of a member is missing, empty or newly formatted.
-    Emptied,
+    EmptyDirectory,
     /// The directory of a member is deleted, and an empty one replaces it as a voter.
     LostDisk,
     /// The disk of a member is full.
@@ -66,13 +66,13 @@ impl Fault {
         Stop,
         Partition,
         OneWay,
-        Stall,
-        Slow,
-        Reset,
-        Flip,
+        NetworkStall,
+        SlowNetwork,
+        ConnectionReset,
+        BitFlip,
         LostSegment,
         OldCopy,
-        Emptied,
+        EmptyDirectory,
         LostDisk,
         FullDisk,
         DiskError,
@@ -97,13 +97,13 @@ impl Fault {
             Stop => "stop",
             Partition => "partition",
             OneWay => "one-way",
-            Stall => "stall",
-            Slow => "slow",
-            Reset => "reset",
-            Flip => "flip",
+            NetworkStall => "stall",
+            SlowNetwork => "slow",
+            ConnectionReset => "reset",
+            BitFlip => "flip",
             LostSegment => "lost-segment",
             OldCopy => "old-copy",
-            Emptied => "emptied",
+            EmptyDirectory => "emptied",
             LostDisk => "lost-disk",
             FullDisk => "full-disk",
             DiskError => "disk-error",
@@ -145,7 +145,7 @@ pub fn parse_faults(text: &str) -> Result<Faults, String> {
 #[derive(Debug)]
 pub struct Plan {
     faults: Vec<Fault>,
-    left: Vec<Fault>,
+    remaining_in_cycle: Vec<Fault>,
     /// The number of cycles that may still begin; `None` for no limit.
     cycles: Option<u32>,
 }
@@ -153,19 +153,19 @@ pub struct Plan {
 impl Plan {
     /// A plan with the given number of cycles, or an endless plan if `cycles` is `None`.
     pub fn new(faults: &Faults, cycles: Option<u32>) -> Self {
-        Self { faults: faults.0.clone(), left: Vec::new(), cycles }
+        Self { faults: faults.0.clone(), remaining_in_cycle: Vec::new(), cycles }
     }
 
     /// The next fault; `None` after the last cycle.
     pub fn next(&mut self, rng: &mut ChaCha8Rng) -> Option<Fault> {
-        if self.left.is_empty() {
+        if self.remaining_in_cycle.is_empty() {
             if let Some(cycles) = &mut self.cycles {
                 *cycles = cycles.checked_sub(1)?;
             }
-            self.left = self.faults.clone();
-            self.left.shuffle(rng);
+            self.remaining_in_cycle = self.faults.clone();
+            self.remaining_in_cycle.shuffle(rng);
         }
-        self.left.pop()
+        self.remaining_in_cycle.pop()
     }
 }
 
@@ -198,7 +198,7 @@ mod tests {
         let mut plan = Plan::new(&parse_faults("kill,slow,kill").unwrap(), Some(2));
         let mut drawn = Vec::from_iter(std::iter::from_fn(|| plan.next(&mut rng)));
         drawn.sort();
-        assert_eq!(drawn, [Kill, Kill, Slow, Slow]);
+        assert_eq!(drawn, [Kill, Kill, SlowNetwork, SlowNetwork]);
     }
 
     #[test]

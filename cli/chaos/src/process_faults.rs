@@ -21,7 +21,7 @@ pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     kill_member(cluster, id)?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.start(id)?;
-    took_effect(format!("{victim}, ended by SIGKILL, was away for {downtime}"))
+    took_effect(format!("{victim}, killed by SIGKILL, was down for {downtime}"))
 }
 
 /// Kills all members and restarts them.
@@ -29,7 +29,7 @@ pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.members.ids().try_for_each(|id| kill_member(cluster, id))?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.members.ids().try_for_each(|id| cluster.start(id))?;
-    took_effect(format!("all members, ended by SIGKILL, were away for {downtime}"))
+    took_effect(format!("all members, killed by SIGKILL, were down for {downtime}"))
 }
 
 /// Kills a member. It is a violation if the member had already exited.
@@ -45,8 +45,7 @@ pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
     cluster.signal(id, Signal::STOP)?;
-    cluster
-        .require(Span::secs(5), &format!("n{id} stands still"), |cluster| process_state(cluster, id) == Some('T'))?;
+    cluster.require(Span::secs(5), &format!("n{id} is paused"), |cluster| process_state(cluster, id) == Some('T'))?;
     let paused = cluster.wait_between(PAUSE.0, PAUSE.1);
     cluster.signal(id, Signal::CONT)?;
     took_effect(format!("{victim} was paused for {}", paused?))
@@ -67,5 +66,5 @@ pub fn stop(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.stop(id)?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.start(id)?;
-    took_effect(format!("{victim} stopped with exit code 0 and was away for {downtime}"))
+    took_effect(format!("{victim} stopped with exit code 0 and was down for {downtime}"))
 }

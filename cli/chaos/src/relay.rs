@@ -12,7 +12,7 @@
 //!
 //! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. When the queue is full, the proxy
 //! stops reading, and TCP slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like
-//! a real link, it buffers only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
+//! a real link, it buffers only a little ([`RECEIVE_BUFFER_SIZE`]), and the rest waits at the sender.
 
 use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
@@ -31,11 +31,11 @@ use std::{
 };
 
 /// Maximum number of bytes that are read at a time.
-const CHUNK: usize = 16 << 10;
+const CHUNK_SIZE: usize = 16 << 10;
 /// Maximum number of queued chunks in one direction of a connection: 1 MiB.
 const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
-const RECEIVE_BUFFER: usize = 64 << 10;
+const RECEIVE_BUFFER_SIZE: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
 const CATCH_UP_MAX: Span = Span::millis(2);
 /// Timeout for connecting to a member. It rarely expires: if the member is down, the connection is refused at once,
@@ -68,23 +68,23 @@ pub struct LinkConditions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkStats {
     /// Chunks that waited because of a delay.
-    pub delayed: u64,
+    pub delayed_chunks: u64,
     /// Bytes that passed at a limited bandwidth.
-    pub throttled: u64,
+    pub throttled_bytes: u64,
     /// Bytes that were held back, whether or not they passed later.
-    pub held: u64,
+    pub held_bytes: u64,
     /// Bytes that were dropped.
-    pub lost: u64,
+    pub dropped_bytes: u64,
 }
 
 impl std::ops::Add for LinkStats {
     type Output = LinkStats;
     fn add(self, other: LinkStats) -> LinkStats {
         LinkStats {
-            delayed: self.delayed + other.delayed,
-            throttled: self.throttled + other.throttled,
-            held: self.held + other.held,
-            lost: self.lost + other.lost,
+            delayed_chunks: self.delayed_chunks + other.delayed_chunks,
+            throttled_bytes: self.throttled_bytes + other.throttled_bytes,
+            held_bytes: self.held_bytes + other.held_bytes,
+            dropped_bytes: self.dropped_bytes + other.dropped_bytes,
         }
     }
 }
@@ -102,7 +102,7 @@ struct LinkState {
     stats: LinkStats,
     rng: ChaCha8Rng,
     /// The time at which the last admitted chunk finishes transmission at the limited bandwidth.
-    free_at: Time,
+    busy_until: Time,
 }
 
 /// What to do with a queued chunk.
@@ -116,8 +116,12 @@ enum ChunkAction {
 impl Link {
     fn new(seed: u64) -> Self {
         let rng = ChaCha8Rng::seed_from_u64(seed);
-        let state =
-            LinkState { conditions: LinkConditions::default(), stats: LinkStats::default(), rng, free_at: Time::ZERO };
+        let state = LinkState {
+            conditions: LinkConditions::default(),
+            stats: LinkStats::default(),
+            rng,
+            busy_until: Time::ZERO,
+        };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -136,48 +140,48 @@ impl Link {
         let mut state = self.state();
         let Some(speed) = state.conditions.bytes_per_second else { return };
         let now = clock.now();
-        let begins = state.free_at.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
-        state.free_at = begins + Span(bytes * 1_000_000_000 / speed.max(1));
-        state.stats.throttled += bytes;
-        let wait = until(now, state.free_at.max(now));
+        let begins = state.busy_until.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
+        state.busy_until = begins + Span(bytes * 1_000_000_000 / speed.max(1));
+        state.stats.throttled_bytes += bytes;
+        let wait = until(now, state.busy_until.max(now));
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
     }
 
     /// The time at which a chunk that arrives now is due to be forwarded. It is never before `previous_due`, the due
     /// time of the previous chunk.
-    fn due(&self, now: Time, previous_due: Time) -> Time {
+    fn due_time(&self, now: Time, previous_due: Time) -> Time {
         let mut state = self.state();
         let LinkConditions { delay, jitter, .. } = state.conditions;
         let extra = Span(state.rng.random_range(0..=jitter.0));
         (now + delay + extra).max(previous_due)
     }
 
-    /// Waits until a chunk of `bytes` bytes, due at `due`, can be forwarded or dropped, or its connection is closed.
-    fn next_action(&self, clock: &mut Clock, due: Time, bytes: u64, closed: &AtomicBool) -> ChunkAction {
+    /// Waits until a chunk of `bytes` bytes can be forwarded or dropped, or its connection is closed.
+    fn next_action(&self, clock: &mut Clock, due_time: Time, bytes: u64, is_closed: &AtomicBool) -> ChunkAction {
         let mut state = self.state();
         let mut counted_as_held = false;
         loop {
-            if closed.load(Ordering::Acquire) {
+            if is_closed.load(Ordering::Acquire) {
                 return ChunkAction::Close;
             }
             let now = clock.now();
             match state.conditions.delivery {
                 Delivery::Drop => {
-                    state.stats.lost += bytes;
+                    state.stats.dropped_bytes += bytes;
                     return ChunkAction::Drop;
                 }
                 Delivery::Hold => {
                     if !std::mem::replace(&mut counted_as_held, true) {
-                        state.stats.held += bytes;
+                        state.stats.held_bytes += bytes;
                     }
                     state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 }
                 Delivery::Pass => {
-                    if now >= due {
+                    if now >= due_time {
                         return ChunkAction::Pass;
                     }
-                    state.stats.delayed += 1;
-                    let waited = self.changed.wait_timeout(state, until(now, due));
+                    state.stats.delayed_chunks += 1;
+                    let waited = self.changed.wait_timeout(state, until(now, due_time));
                     state = waited.unwrap_or_else(PoisonError::into_inner).0;
                 }
             }
@@ -203,14 +207,14 @@ struct PairProxy {
     /// From dialer to listener, and back.
     links: [Arc<Link>; 2],
     connections: Mutex<Vec<Arc<RelayedConnection>>>,
-    stopped: AtomicBool,
-    resets: AtomicU64,
+    is_stopped: AtomicBool,
+    reset_count: AtomicU64,
 }
 
 #[derive(Debug)]
 struct RelayedConnection {
     ends: [TcpStream; 2],
-    closed: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 impl Relay {
@@ -229,8 +233,8 @@ impl Relay {
                     target: members[listener],
                     links: [link(0), link(1)],
                     connections: Mutex::default(),
-                    stopped: AtomicBool::new(false),
-                    resets: AtomicU64::new(0),
+                    is_stopped: AtomicBool::new(false),
+                    reset_count: AtomicU64::new(0),
                 });
                 let serving = pair.clone();
                 spawn_thread(move || serving.serve(&socket))?;
@@ -266,7 +270,7 @@ impl Relay {
         let pair = self.pair(a, b);
         pair.connections().drain(..).for_each(|connection| {
             connection.close();
-            pair.resets.fetch_add(1, Ordering::Relaxed);
+            pair.reset_count.fetch_add(1, Ordering::Relaxed);
         });
         pair.links.iter().for_each(|link| link.changed.notify_all());
     }
@@ -277,8 +281,8 @@ impl Relay {
     }
 
     /// The number of connections closed by [`Relay::reset`] so far.
-    pub fn resets(&self) -> u64 {
-        self.pairs.iter().map(|pair| pair.resets.load(Ordering::Relaxed)).sum()
+    pub fn reset_count(&self) -> u64 {
+        self.pairs.iter().map(|pair| pair.reset_count.load(Ordering::Relaxed)).sum()
     }
 
     fn links(&self) -> impl Iterator<Item = &Arc<Link>> {
@@ -295,7 +299,7 @@ impl Relay {
 impl Drop for Relay {
     fn drop(&mut self) {
         for pair in &self.pairs {
-            pair.stopped.store(true, Ordering::Release);
+            pair.is_stopped.store(true, Ordering::Release);
             // Wakes the accepting thread. An error means that it has already ended.
             let _ = TcpStream::connect_timeout(&pair.address, CONNECT_TIMEOUT);
             pair.connections().drain(..).for_each(|connection| connection.close());
@@ -311,7 +315,7 @@ impl PairProxy {
 
     fn serve(&self, socket: &TcpListener) {
         for accepted in socket.incoming() {
-            if self.stopped.load(Ordering::Acquire) {
+            if self.is_stopped.load(Ordering::Acquire) {
                 return;
             }
             // On an error the connection is closed at once, and the member connects again.
@@ -327,10 +331,10 @@ impl PairProxy {
     fn forward(&self, dialer_end: TcpStream, listener_end: TcpStream) -> io::Result<()> {
         for end in [&dialer_end, &listener_end] {
             end.set_nodelay(true)?;
-            set_socket_recv_buffer_size(end, RECEIVE_BUFFER)?;
+            set_socket_recv_buffer_size(end, RECEIVE_BUFFER_SIZE)?;
         }
         let connection =
-            Arc::new(RelayedConnection { ends: [dialer_end, listener_end], closed: AtomicBool::new(false) });
+            Arc::new(RelayedConnection { ends: [dialer_end, listener_end], is_closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
             let (link, reading, writing) = (self.links[direction].clone(), connection.clone(), connection.clone());
@@ -339,7 +343,7 @@ impl PairProxy {
             spawn_thread(move || writing.write(direction, &link, &chunks))?;
         }
         let mut connections = self.connections();
-        connections.retain(|connection| !connection.closed.load(Ordering::Acquire));
+        connections.retain(|connection| !connection.is_closed.load(Ordering::Acquire));
         connections.push(connection);
         Ok(())
     }
@@ -347,16 +351,16 @@ impl PairProxy {
 
 impl RelayedConnection {
     fn close(&self) {
-        self.closed.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
         // An error means that the end is already closed.
         self.ends.iter().for_each(|end| drop(end.shutdown(Shutdown::Both)));
     }
 
     fn read(&self, direction: usize, link: &Link, queue: &SyncSender<(Time, Vec<u8>)>) {
-        let (mut clock, mut scratch, mut previous_due) = (Clock::default(), vec![0; CHUNK], Time::ZERO);
+        let (mut clock, mut scratch, mut previous_due) = (Clock::default(), vec![0; CHUNK_SIZE], Time::ZERO);
         while let Ok(read @ 1..) = (&self.ends[direction]).read(&mut scratch) {
             link.throttle(&mut clock, read as u64);
-            previous_due = link.due(clock.now(), previous_due);
+            previous_due = link.due_time(clock.now(), previous_due);
             if queue.send((previous_due, scratch[..read].to_vec())).is_err() {
                 return;
             }
@@ -365,8 +369,8 @@ impl RelayedConnection {
 
     fn write(&self, direction: usize, link: &Link, chunks: &Receiver<(Time, Vec<u8>)>) {
         let (mut clock, mut has_gap) = (Clock::default(), false);
-        while let Ok((due, bytes)) = chunks.recv() {
-            match link.next_action(&mut clock, due, bytes.len() as u64, &self.closed) {
+        while let Ok((due_time, bytes)) = chunks.recv() {
+            match link.next_action(&mut clock, due_time, bytes.len() as u64, &self.is_closed) {
                 ChunkAction::Drop => has_gap = true,
                 ChunkAction::Pass if !has_gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
                 ChunkAction::Pass | ChunkAction::Close => break,

@@ -1,6 +1,6 @@
 //! The report of a run, as text and as JSON.
 
-use crate::{claim_rules::ClaimCounts, load::Counts, outcome::FaultOutcome, plan::Fault};
+use crate::{claim_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault};
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},
@@ -15,9 +15,9 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultRecord {
     pub fault: Fault,
-    pub began: Time,
+    pub began_at: Time,
     /// The time when the cluster had recovered.
-    pub recovered: Time,
+    pub recovered_at: Time,
     pub outcome: FaultOutcome,
 }
 
@@ -41,24 +41,24 @@ pub struct Report {
     /// The number of members.
     pub nodes: u8,
     /// The time from the first fault to the last recovery.
-    pub lasted: Span,
+    pub duration: Span,
     /// The faults that were chosen on the command line.
     pub faults: Vec<Fault>,
     /// The injected faults in order.
-    pub rounds: Vec<FaultRecord>,
-    pub counts: Counts,
+    pub injections: Vec<FaultRecord>,
+    pub counts: OutcomeCounts,
     /// The longest time in which no request that needs a quorum was answered, and the time when it ended.
     pub longest_gap: (Span, Time),
     /// The longest time from the end of a fault until clients were answered again.
     pub longest_recovery: Span,
     /// The number of keys that were put once and checked at the end.
-    pub kept: usize,
+    pub write_once_keys: usize,
     /// The number of changes that every watch received.
-    pub watched: usize,
-    pub claimed: ClaimCounts,
+    pub watched_changes: usize,
+    pub locks_and_leases: LockAndLeaseCounts,
     /// The result of the linearizability check, as a sentence.
     pub linearizability: String,
-    pub end: RunVerdict,
+    pub verdict: RunVerdict,
     /// The directory with data, logs and history; `None` if it was removed.
     pub saved_in: Option<PathBuf>,
 }
@@ -67,7 +67,7 @@ pub struct Report {
 struct FaultSummary<'r> {
     tried: usize,
     took_effect: usize,
-    last: &'r str,
+    last_outcome: &'r str,
 }
 
 /// Checks that a history is linearizable, and describes the result. An error means that the history is not
@@ -86,7 +86,7 @@ impl Report {
     pub fn ineffective_faults(&self) -> Vec<String> {
         let without =
             self.faults.iter().map(|fault| (fault, self.summarize(*fault))).filter(|(_, tried)| tried.took_effect == 0);
-        without.map(|(fault, tried)| format!("{fault} ({})", tried.last)).collect()
+        without.map(|(fault, tried)| format!("{fault} ({})", tried.last_outcome)).collect()
     }
 
     pub fn print(&self, global: &Global) -> Result<(), CommandError> {
@@ -97,35 +97,36 @@ impl Report {
     }
 
     fn summarize(&self, fault: Fault) -> FaultSummary<'_> {
-        let rounds = || self.rounds.iter().filter(|round| round.fault == fault);
-        let tried = rounds().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count();
-        let took_effect = rounds().filter(|round| matches!(round.outcome, FaultOutcome::TookEffect(_))).count();
-        let last = rounds().next_back().map_or("not reached", |round| match &round.outcome {
+        let injections = || self.injections.iter().filter(|injection| injection.fault == fault);
+        let tried = injections().filter(|injection| !matches!(injection.outcome, FaultOutcome::Skipped(_))).count();
+        let took_effect =
+            injections().filter(|injection| matches!(injection.outcome, FaultOutcome::TookEffect(_))).count();
+        let last_outcome = injections().next_back().map_or("not reached", |injection| match &injection.outcome {
             FaultOutcome::TookEffect(text) | FaultOutcome::NoEffect(text) | FaultOutcome::Skipped(text) => text,
         });
-        FaultSummary { tried, took_effect, last }
+        FaultSummary { tried, took_effect, last_outcome }
     }
 
     /// The number of injected faults, without skipped ones.
     fn faults_tried(&self) -> usize {
-        self.rounds.iter().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count()
+        self.injections.iter().filter(|injection| !matches!(injection.outcome, FaultOutcome::Skipped(_))).count()
     }
 
     /// The last fault that began before the end of the longest gap between answers.
     fn gap_cause(&self) -> Option<Fault> {
         let ended = self.longest_gap.1;
-        self.rounds.iter().rfind(|round| round.began <= ended).map(|round| round.fault)
+        self.injections.iter().rfind(|injection| injection.began_at <= ended).map(|injection| injection.fault)
     }
 
     fn to_text(&self) -> String {
         let row = |fault: &Fault| {
-            let FaultSummary { tried, took_effect, last } = self.summarize(*fault);
-            vec![fault.to_string(), tried.to_string(), took_effect.to_string(), last.to_owned()]
+            let FaultSummary { tried, took_effect, last_outcome } = self.summarize(*fault);
+            vec![fault.to_string(), tried.to_string(), took_effect.to_string(), last_outcome.to_owned()]
         };
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
-        let Counts { done, not_done, unknown } = self.counts;
+        let OutcomeCounts { done, not_done, unknown } = self.counts;
         let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
-        let ClaimCounts { lock_holds, refused_writes, leases } = self.claimed;
+        let LockAndLeaseCounts { lock_holds, refused_writes, leases } = self.locks_and_leases;
         let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
@@ -136,15 +137,15 @@ impl Report {
              history: {}\n",
             self.nodes,
             self.faults_tried(),
-            seconds(self.lasted),
+            format_seconds(self.duration),
             self.seed,
-            seconds(self.longest_gap.0),
-            seconds(self.longest_recovery),
-            self.kept,
-            self.watched,
+            format_seconds(self.longest_gap.0),
+            format_seconds(self.longest_recovery),
+            self.write_once_keys,
+            self.watched_changes,
             self.linearizability,
         );
-        text += &match &self.end {
+        text += &match &self.verdict {
             RunVerdict::Ok => "verdict: ok\n".to_owned(),
             RunVerdict::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
             RunVerdict::Incomplete(why) => format!("verdict: faults without effect: {why}\n"),
@@ -158,10 +159,10 @@ impl Report {
 
     fn to_json(&self) -> Value {
         let fault = |fault: &Fault| {
-            let FaultSummary { tried, took_effect, last } = self.summarize(*fault);
-            json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last})
+            let FaultSummary { tried, took_effect, last_outcome } = self.summarize(*fault);
+            json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last_outcome})
         };
-        let (verdict, why) = match &self.end {
+        let (verdict, why) = match &self.verdict {
             RunVerdict::Ok => ("ok", None),
             RunVerdict::Stopped => ("stopped", None),
             RunVerdict::Incomplete(why) => ("toothless", Some(why)),
@@ -170,7 +171,7 @@ impl Report {
         json!({
             "seed": self.seed,
             "members": self.nodes,
-            "lasted_ns": self.lasted.0,
+            "lasted_ns": self.duration.0,
             "faults": self.faults.iter().map(fault).collect::<Vec<_>>(),
             "rounds": self.faults_tried(),
             "done": self.counts.done,
@@ -179,11 +180,11 @@ impl Report {
             "longest_gap_ns": self.longest_gap.0.0,
             "longest_gap_at": self.gap_cause().map(Fault::name),
             "longest_recovery_ns": self.longest_recovery.0,
-            "kept": self.kept,
-            "watched": self.watched,
-            "locks": self.claimed.lock_holds,
-            "refused_writes": self.claimed.refused_writes,
-            "leases": self.claimed.leases,
+            "kept": self.write_once_keys,
+            "watched": self.watched_changes,
+            "locks": self.locks_and_leases.lock_holds,
+            "refused_writes": self.locks_and_leases.refused_writes,
+            "leases": self.locks_and_leases.leases,
             "judged": self.linearizability,
             "verdict": verdict,
             "why": why,
@@ -192,7 +193,7 @@ impl Report {
     }
 }
 
-pub fn seconds(span: Span) -> String {
+pub fn format_seconds(span: Span) -> String {
     format!("{:.1} s", span.0 as f64 / 1e9)
 }
 

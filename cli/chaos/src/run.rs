@@ -1,7 +1,7 @@
 //! One run with faults, from the start of the cluster to the verdict.
 
 use crate::{
-    arguments::Chaos,
+    arguments::ChaosOptions,
     claim_rules::FaultWindow,
     clock_faults, data_faults, disk_faults,
     load::{Load, Observations},
@@ -10,7 +10,7 @@ use crate::{
     overload_faults,
     plan::{Fault, Plan},
     process_faults,
-    report::{FaultRecord, Report, RunVerdict, check_history, seconds},
+    report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
     test_cluster::TestCluster,
 };
 use iosdb::{
@@ -30,7 +30,7 @@ use std::{
 };
 
 /// The file with the history of the clients: one event per line, in the format of `sim check`.
-const HISTORY: &str = "history.jsonl";
+const HISTORY_FILE: &str = "history.jsonl";
 /// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots.
 const SETTINGS: &str = "\
 [node]
@@ -43,7 +43,7 @@ segment_records = 1024
 ";
 
 /// Runs `ios-chaos` and prints its report. The exit code is [`Exit::Error`] unless all checks succeeded.
-pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
+pub fn run(global: &Global, chaos: &ChaosOptions) -> Result<Exit, CommandError> {
     let seed = chaos.seed.unwrap_or_else(|| ChaCha8Rng::seed_from_u64(unix_ns()).random_range(0..1_000_000));
     let root = make_root(chaos)?;
     notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
@@ -55,20 +55,20 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
             return Err(CommandError::new(Exit::Error, format!("{why}; see {}", root.display())));
         }
     };
-    let began = cluster.now();
-    let mut rounds = Vec::new();
-    let injection_result = inject_faults(chaos, &mut cluster, &mut rounds);
-    let report = evaluate(chaos, seed, cluster, began, rounds, injection_result)?;
+    let began_at = cluster.now();
+    let mut injections = Vec::new();
+    let injection_result = inject_faults(chaos, &mut cluster, &mut injections);
+    let report = evaluate(chaos, seed, cluster, began_at, injections, injection_result)?;
     report.print(global)?;
     if report.saved_in.is_none() {
         fs::remove_dir_all(&root)
             .map_err(|error| CommandError::system(&format!("remove {}", root.display()), error))?;
     }
-    Ok(if report.end == RunVerdict::Ok { Exit::Ok } else { Exit::Error })
+    Ok(if report.verdict == RunVerdict::Ok { Exit::Ok } else { Exit::Error })
 }
 
 /// Creates the directory for data, logs and the history. An existing one must be empty.
-fn make_root(chaos: &Chaos) -> Result<PathBuf, CommandError> {
+fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
     let Some(root) = &chaos.dir else { return temp_dir::create(&std::env::temp_dir(), "ios-chaos") };
     let unusable = |error| CommandError::system(&format!("use {}", root.display()), error);
     fs::create_dir_all(root).map_err(unusable)?;
@@ -80,7 +80,7 @@ fn make_root(chaos: &Chaos) -> Result<PathBuf, CommandError> {
 }
 
 /// Starts the relay, the members and the clients, and waits for the first leader.
-fn set_up(chaos: &Chaos, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
+fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
     let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
     members.start()?;
     let load = Load::start(chaos, &members.endpoints(), seed)?;
@@ -89,25 +89,29 @@ fn set_up(chaos: &Chaos, seed: u64, root: &Path) -> Result<TestCluster, RunError
 }
 
 /// Injects one fault after the other, until the time is up or the plan is finished.
-fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<FaultRecord>) -> Result<(), RunError> {
+fn inject_faults(
+    chaos: &ChaosOptions,
+    cluster: &mut TestCluster,
+    injections: &mut Vec<FaultRecord>,
+) -> Result<(), RunError> {
     let mut plan = Plan::new(&chaos.faults, chaos.cycles);
     let started_at = cluster.now();
     cluster.await_recovery()?;
     while chaos.cycles.is_some() || cluster.now() < started_at + chaos.length {
         let Some(fault) = plan.next(&mut cluster.rng) else { break };
-        let began = cluster.now();
-        notice(format_args!("{:>8}  {fault}", seconds(began.since(started_at))));
+        let began_at = cluster.now();
+        notice(format_args!("{:>8}  {fault}", format_seconds(began_at.since(started_at))));
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
         cluster.await_recovery()?;
-        let recovered = cluster.now();
+        let recovered_at = cluster.now();
         let result = match &outcome {
             FaultOutcome::TookEffect(proof) => proof.clone(),
             FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
             FaultOutcome::Skipped(why) => format!("skipped: {why}"),
         };
-        notice(format_args!("{:>8}  {fault:13} {result}", seconds(recovered.since(started_at))));
-        rounds.push(FaultRecord { fault, began, recovered, outcome });
+        notice(format_args!("{:>8}  {fault:13} {result}", format_seconds(recovered_at.since(started_at))));
+        injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
     }
     Ok(())
 }
@@ -124,13 +128,13 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::Stop => process_faults::stop(cluster),
         Fault::Partition => network_faults::partition(cluster),
         Fault::OneWay => network_faults::one_way(cluster),
-        Fault::Stall => network_faults::stall(cluster),
-        Fault::Slow => network_faults::slow(cluster),
-        Fault::Reset => network_faults::reset(cluster),
-        Fault::Flip => data_faults::flip(cluster),
+        Fault::NetworkStall => network_faults::stall(cluster),
+        Fault::SlowNetwork => network_faults::slow_network(cluster),
+        Fault::ConnectionReset => network_faults::reset(cluster),
+        Fault::BitFlip => data_faults::flip_bits(cluster),
         Fault::LostSegment => data_faults::lost_segment(cluster),
         Fault::OldCopy => data_faults::old_copy(cluster),
-        Fault::Emptied => data_faults::emptied(cluster),
+        Fault::EmptyDirectory => data_faults::empty_directory(cluster),
         Fault::LostDisk => lost_disk::lost_disk(cluster),
         Fault::FullDisk => disk_faults::full_disk(cluster),
         Fault::DiskError => disk_faults::disk_error(cluster),
@@ -144,22 +148,22 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
 
 /// Stops the load, checks the history and the members, and returns the report.
 fn evaluate(
-    chaos: &Chaos,
+    chaos: &ChaosOptions,
     seed: u64,
     mut cluster: TestCluster,
-    began: Time,
-    rounds: Vec<FaultRecord>,
+    began_at: Time,
+    injections: Vec<FaultRecord>,
     injection_result: Result<(), RunError>,
 ) -> Result<Report, CommandError> {
-    let lasted = cluster.now().since(began);
+    let duration = cluster.now().since(began_at);
     cluster.relay.heal();
     let observed = cluster.load.finish(injection_result.is_err())?;
-    let (linearizability, mut end) = match check_client_history(&observed) {
+    let (linearizability, mut verdict) = match check_client_history(&observed) {
         Ok(linearizability) => (linearizability, RunVerdict::Ok),
         Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
     };
-    if end == RunVerdict::Ok {
-        end = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &observed, &rounds)) {
+    if verdict == RunVerdict::Ok {
+        verdict = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &observed, &injections)) {
             Ok(()) => RunVerdict::Ok,
             Err(RunError::Violation(why)) => RunVerdict::Violation(why),
             Err(RunError::Stopped) => RunVerdict::Stopped,
@@ -170,27 +174,27 @@ fn evaluate(
     let mut report = Report {
         seed,
         nodes: chaos.nodes,
-        lasted,
+        duration,
         faults: chaos.faults.0.clone(),
-        rounds,
+        injections,
         counts: observed.counts,
         longest_gap: observed.longest_gap,
         longest_recovery: cluster.longest_recovery,
-        kept: observed.kept,
-        watched: observed.watched.map_or(0, |seen| seen.changes.len()),
-        claimed: observed.claimed.unwrap_or_default().counts(),
+        write_once_keys: observed.write_once_keys,
+        watched_changes: observed.watched.map_or(0, |seen| seen.changes.len()),
+        locks_and_leases: observed.locks_and_leases.unwrap_or_default().counts(),
         linearizability,
-        end,
+        verdict,
         saved_in: chaos.dir.is_some().then(|| root.clone()),
     };
-    if report.end == RunVerdict::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
-        report.end = RunVerdict::Incomplete(report.ineffective_faults().join("; "));
+    if report.verdict == RunVerdict::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
+        report.verdict = RunVerdict::Incomplete(report.ineffective_faults().join("; "));
     }
-    if matches!(report.end, RunVerdict::Violation(_)) {
+    if matches!(report.verdict, RunVerdict::Violation(_)) {
         report.saved_in = Some(root.clone());
     }
     if report.saved_in.is_some() {
-        let path = root.join(HISTORY);
+        let path = root.join(HISTORY_FILE);
         let written = fs::write(&path, observed.history.to_string());
         written.map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
     }
@@ -200,7 +204,7 @@ fn evaluate(
 /// Checks the history of the clients. The watched changes are needed to filter out the effects of locks and leases.
 fn check_client_history(observed: &Observations) -> Result<String, String> {
     if let Err(why) = &observed.watched {
-        return Ok(format!("not judged: {why}"));
+        return Ok(format!("not checked: {why}"));
     }
     notice(format_args!("checking {} operations", observed.history.operations().len()));
     check_history(&observed.history)
@@ -211,20 +215,20 @@ fn check_client_history(observed: &Observations) -> Result<String, String> {
 fn check_all_and_stop(
     cluster: &mut TestCluster,
     observed: &Observations,
-    rounds: &[FaultRecord],
+    injections: &[FaultRecord],
 ) -> Result<(), RunError> {
-    if !observed.lost.is_empty() {
-        return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost.join(", "))));
+    if !observed.lost_keys.is_empty() {
+        return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost_keys.join(", "))));
     }
-    let (seen, claimed) = (observed.watched.as_ref(), observed.claimed.as_ref());
+    let (seen, locks_and_leases) = (observed.watched.as_ref(), observed.locks_and_leases.as_ref());
     let seen = seen.map_err(|why| RunError::Violation(why.clone()))?;
-    let claimed = claimed.map_err(|why| RunError::Violation(why.clone()))?;
-    let faults = rounds.iter().map(|round| FaultWindow {
-        from: round.began,
-        until: round.recovered,
-        is_clock_fault: round.fault == Fault::ClockJump,
+    let locks_and_leases = locks_and_leases.map_err(|why| RunError::Violation(why.clone()))?;
+    let faults = injections.iter().map(|injection| FaultWindow {
+        from: injection.began_at,
+        until: injection.recovered_at,
+        is_clock_fault: injection.fault == Fault::ClockJump,
     });
-    claimed.check(seen, &faults.collect::<Vec<_>>()).map_err(RunError::Violation)?;
+    locks_and_leases.check(seen, &faults.collect::<Vec<_>>()).map_err(RunError::Violation)?;
     cluster.await_agreement()?;
     cluster.members.ids().try_for_each(|id| cluster.stop(id))
 }

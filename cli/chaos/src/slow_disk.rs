@@ -20,12 +20,12 @@ const SOURCE: &str = include_str!("slow_disk.c");
 #[derive(Debug)]
 pub struct SlowDisks {
     library: PathBuf,
-    controls: Vec<(PathBuf, File)>,
+    control_files: Vec<(PathBuf, File)>,
 }
 
 impl SlowDisks {
     /// Compiles the library into a new directory in `parent`, because members may still have the files of an earlier
-    /// call mapped. An error names the missing prerequisite.
+    /// call mapped. An error says which prerequisite is missing.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());
@@ -44,31 +44,31 @@ impl SlowDisks {
             fs::write(&path, [0; 16])?;
             File::options().read(true).write(true).open(&path).map(|file| (path, file))
         };
-        Ok(Self { library, controls: ids.map(control).collect::<Result<_, _>>().map_err(unwritable)? })
+        Ok(Self { library, control_files: ids.map(control).collect::<Result<_, _>>().map_err(unwritable)? })
     }
 
     /// The environment variables that make a member use its slow disk.
     pub fn environment(&self, id: u8) -> [(&'static str, OsString); 2] {
         [
             ("LD_PRELOAD", self.library.clone().into()),
-            ("IOS_SLOW_DISK", self.controls[usize::from(id)].0.clone().into()),
+            ("IOS_SLOW_DISK", self.control_files[usize::from(id)].0.clone().into()),
         ]
     }
 
     /// Sets the throughput of each disk; `None` for no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
         let limit = bytes_per_second.unwrap_or(0).to_ne_bytes();
-        let written = self.controls.iter().try_for_each(|(_, file)| file.write_all_at(&limit, 0));
+        let written = self.control_files.iter().try_for_each(|(_, file)| file.write_all_at(&limit, 0));
         written.map_err(|error| CommandError::system("limit a disk", error))
     }
 
     /// The total number of bytes that the members have written while a limit was set.
-    pub fn throttled(&self) -> Result<u64, CommandError> {
+    pub fn throttled_bytes(&self) -> Result<u64, CommandError> {
         let read = |(_, file): &(PathBuf, File)| {
             let mut count = [0; 8];
             file.read_exact_at(&mut count, 8).map(|()| u64::from_ne_bytes(count))
         };
-        let sum: std::io::Result<u64> = self.controls.iter().map(read).sum();
+        let sum: std::io::Result<u64> = self.control_files.iter().map(read).sum();
         sum.map_err(|error| CommandError::system("read the counter of a disk", error))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     load::Load,
-    outcome::{FaultOutcome, RunError, failed},
+    outcome::{FaultOutcome, RunError, system_error},
     relay::Relay,
 };
 use iosdb_core::{Index, Span, Time};
@@ -39,7 +39,7 @@ pub struct TestCluster {
     /// Seeded by the run's seed; decides faults, targets and times.
     pub rng: ChaCha8Rng,
     clock: Clock,
-    stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     /// A channel that never gets a message, used to sleep by receiving with a timeout.
     sleeper: (Sender<()>, Receiver<()>),
     /// The longest time from the end of a fault until clients got answers again.
@@ -50,7 +50,7 @@ impl TestCluster {
     /// Setting `stop` ends every wait with [`RunError::Stopped`].
     pub fn new(members: LocalCluster, relay: Relay, load: Load, rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Self {
         let clock = Clock::default();
-        Self { members, relay, load, rng, clock, stop, sleeper: channel(), longest_recovery: Span::ZERO }
+        Self { members, relay, load, rng, clock, should_stop: stop, sleeper: channel(), longest_recovery: Span::ZERO }
     }
 
     pub fn now(&mut self) -> Time {
@@ -62,7 +62,7 @@ impl TestCluster {
         let end = self.now() + duration;
         loop {
             let now = self.now();
-            if self.stop.load(Ordering::Acquire) {
+            if self.should_stop.load(Ordering::Acquire) {
                 return Err(RunError::Stopped);
             }
             if now >= end {
@@ -101,7 +101,7 @@ impl TestCluster {
         if self.wait_until(timeout, holds)? {
             return Ok(());
         }
-        Err(RunError::Violation(format!("not within {timeout}: {condition}")))
+        Err(RunError::Violation(format!("timed out after {timeout} waiting until {condition}")))
     }
 
     /// Picks a member at random. With probability 1/2 the leader is picked directly, if there is one.
@@ -138,7 +138,7 @@ impl TestCluster {
             code => {
                 let last_line = self.members.get(id).last_log_line();
                 Err(RunError::Violation(format!(
-                    "n{id} was asked to stop and ended with {code:?} instead of 0: {last_line}"
+                    "n{id} was asked to stop and exited with {code:?} instead of 0: {last_line}"
                 )))
             }
         }
@@ -147,7 +147,7 @@ impl TestCluster {
     /// Waits until a member exits, and returns its exit code; `None` if a signal ended it.
     pub fn await_exit(&mut self, id: u8) -> Result<Option<i32>, RunError> {
         let mut status = None;
-        self.require(ANSWER_TIMEOUT, &format!("n{id} ends"), |cluster| {
+        self.require(ANSWER_TIMEOUT, &format!("n{id} exits"), |cluster| {
             status = cluster.members.get_mut(id).exit_status();
             status.is_some()
         })?;
@@ -178,7 +178,7 @@ impl TestCluster {
             self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, target_index))?;
         }
         self.members.check().map_err(violation)?;
-        if self.load.has_ended() { Err(failed("go on", "a client has ended")) } else { Ok(()) }
+        if self.load.has_ended() { Err(system_error("continue", "a client has ended")) } else { Ok(()) }
     }
 
     /// The highest commit index that a member reports.

@@ -13,17 +13,17 @@ use std::{
 };
 
 /// The last key that is written. The clients stop when they see it.
-const END: &[u8] = b"end";
+const END_KEY: &[u8] = b"end";
 const TIMEOUT: Span = Span::secs(60);
-/// The timeout if the run was abandoned, because the cluster may no longer answer.
-const ABANDONED_TIMEOUT: Span = Span::secs(10);
+/// The timeout if the run was aborted, because the cluster may no longer answer.
+const ABORTED_RUN_TIMEOUT: Span = Span::secs(10);
 
 /// Changes with the times of their arrival.
 type TimedChanges = Vec<(Change, Time)>;
 
 #[derive(Debug)]
 pub struct Watchers {
-    /// Each client sends its number and its changes here after it has seen [`END`].
+    /// Each client sends its number and its changes here after it has seen [`END_KEY`].
     results: Receiver<(usize, Result<TimedChanges, StoreError>)>,
     endpoints: Vec<String>,
 }
@@ -32,7 +32,7 @@ fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
     let (mut arrived, mut clock) = (Vec::new(), Clock::default());
     for change in store.watch_from("", Revision(1))? {
         arrived.push((change?, clock.now()));
-        if arrived.last().is_some_and(|(change, _)| change.key == END) {
+        if arrived.last().is_some_and(|(change, _)| change.key == END_KEY) {
             break;
         }
     }
@@ -45,8 +45,8 @@ impl Watchers {
         for number in 0..endpoints.len() {
             let mut endpoints = endpoints.to_vec();
             endpoints.rotate_left(number);
-            let store =
-                Store::new(&endpoints, TIMEOUT.into()).map_err(|error| CommandError::system("make a client", error))?;
+            let store = Store::new(&endpoints, TIMEOUT.into())
+                .map_err(|error| CommandError::system("create a client", error))?;
             let sender = sender.clone();
             // The receiver is gone only if the run has failed.
             let work = move || drop(sender.send((number, watch(&store))));
@@ -56,31 +56,31 @@ impl Watchers {
         Ok(Self { results, endpoints: endpoints.to_vec() })
     }
 
-    /// Ends the watches, and returns the changes, or a violation found in them. `kept` lists the keys that were written
-    /// exactly once, by an acknowledged put.
-    pub fn finish(self, kept: &[String], abandoned: bool) -> Result<WatchedChanges, String> {
-        let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
+    /// Ends the watches, and returns the changes, or a violation found in them. `write_once_keys` lists the keys
+    /// that were written exactly once, by an acknowledged put.
+    pub fn finish(self, write_once_keys: &[String], is_aborted: bool) -> Result<WatchedChanges, String> {
+        let timeout = if is_aborted { ABORTED_RUN_TIMEOUT } else { TIMEOUT };
         let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;
-        store.put(END, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
+        store.put(END_KEY, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
         let mut all = vec![Vec::new(); self.endpoints.len()];
         for _ in &self.endpoints {
             let result = self.results.recv_timeout(until(clock.now(), deadline));
             let (number, arrived) =
-                result.map_err(|_| format!("a watch lacks changes {timeout} after the last one"))?;
+                result.map_err(|_| format!("a watch has not caught up {timeout} after the last write"))?;
             all[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
         }
         let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
             all.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
-        compare(&changes, kept)?;
+        compare(&changes, write_once_keys)?;
         let earliest_arrival = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
-        let arrived = (0..changes[0].len()).map(earliest_arrival).collect();
-        Ok(WatchedChanges { arrived, changes: changes.into_iter().next().expect("there is a watch") })
+        let arrival_times = (0..changes[0].len()).map(earliest_arrival).collect();
+        Ok(WatchedChanges { arrival_times, changes: changes.into_iter().next().expect("there is a watch") })
     }
 }
 
-fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
+fn compare(all: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), String> {
     let first = all.first().map_or(&[][..], Vec::as_slice);
     if let Some(pair) = first.windows(2).find(|pair| pair[0].revision > pair[1].revision) {
         return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
@@ -88,15 +88,15 @@ fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
     for (number, other) in all.iter().enumerate() {
         let mismatch = first.iter().zip(other).find(|(one, other)| one != other);
         if let Some((one, other)) = mismatch {
-            return Err(format!("watch 0 got {one:?}, and watch {number} {other:?} instead"));
+            return Err(format!("watch 0 got {one:?}, but watch {number} got {other:?}"));
         }
         if first.len() != other.len() {
-            return Err(format!("watch 0 got {} changes, and watch {number} {}", first.len(), other.len()));
+            return Err(format!("watch 0 got {} changes, but watch {number} got {}", first.len(), other.len()));
         }
     }
     let mut changes_per_key: BTreeMap<&[u8], usize> = BTreeMap::new();
     first.iter().for_each(|change| *changes_per_key.entry(&change.key).or_default() += 1);
-    match kept.iter().find(|key| changes_per_key.get(key.as_bytes()) != Some(&1)) {
+    match write_once_keys.iter().find(|key| changes_per_key.get(key.as_bytes()) != Some(&1)) {
         Some(key) => Err(format!("the watches do not show the acknowledged write of {key} exactly once")),
         None => Ok(()),
     }
@@ -110,13 +110,13 @@ mod tests {
     fn lost_repeated_and_reordered_changes_are_found() {
         let change = |revision, key: &str| Change { revision: Revision(revision), key: key.into(), value: None };
         let good = vec![change(2, "a"), change(3, "b"), change(3, "c"), change(4, "end")];
-        let kept = ["b".to_owned(), "c".to_owned()];
-        assert_eq!(compare(&[good.clone(), good.clone()], &kept), Ok(()));
+        let write_once_keys = ["b".to_owned(), "c".to_owned()];
+        assert_eq!(compare(&[good.clone(), good.clone()], &write_once_keys), Ok(()));
         assert!(compare(std::slice::from_ref(&good), &["d".to_owned()]).unwrap_err().contains("write of d"));
         let compare_mutated = |mutate: fn(&mut Vec<Change>)| {
             let mut other = good.clone();
             mutate(&mut other);
-            (compare(&[good.clone(), other.clone()], &kept), compare(&[other], &kept))
+            (compare(&[good.clone(), other.clone()], &write_once_keys), compare(&[other], &write_once_keys))
         };
         assert!(compare_mutated(|changes| drop(changes.remove(1))).0.is_err());
         assert!(compare_mutated(|changes| changes.truncate(3)).0.unwrap_err().contains("4 changes"));

@@ -4,7 +4,7 @@
 use super::{
     Comparison, GRANT, PUT, RANGE, TXN, all_keys,
     generator::operation,
-    watches::{PROGRESS, Stream},
+    watches::{PROGRESS_REQUEST, Stream},
 };
 use crate::fixture::eventually;
 use bytes::Bytes;
@@ -46,7 +46,7 @@ fn watch_all(start_revision: i64) -> WatchCreateRequest {
 impl Comparison {
     /// Opens watch streams on keys that are never written. [`Comparison::end_idle_streams`] checks them later.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
-        self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS));
+        self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS_REQUEST));
         for progress_notify in [false, true] {
             self.create_watch(&WatchCreateRequest { key: "idle".into(), progress_notify, ..Default::default() });
         }
@@ -58,26 +58,27 @@ impl Comparison {
 
     pub fn end_idle_streams(&mut self, idle: [Stream; 2]) {
         self.streams = idle;
-        self.streams[0].wait(&mut self.servers[0], "a notice of progress", |stream| stream.notices > 0);
+        self.streams[0]
+            .wait(&mut self.servers[0], "a progress notification", |stream| stream.progress_notifications > 0);
         self.set("idle", "", 0);
         for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
-            stream.wait(server, "the events of idle watches", |stream| stream.has_events(2));
+            stream.wait(server, "the events of idle watches", |stream| stream.has_events_for(2));
         }
         self.compare_events();
-        if self.streams[1].notices < self.streams[0].notices {
-            self.differs("periodic progress");
+        if self.streams[1].progress_notifications < self.streams[0].progress_notifications {
+            self.record_difference("periodic progress");
         }
-        if self.streams[1].progress < self.streams[0].progress {
-            self.differs("requested progress");
+        if self.streams[1].progress_revision < self.streams[0].progress_revision {
+            self.record_difference("requested progress");
         }
     }
 
-    pub fn before_the_first_compaction(&mut self) {
+    pub fn check_first_compaction(&mut self) {
         [-2, -1, 1, 2].into_iter().for_each(|revision| self.transaction(&txn(vec![get(revision)])));
         [-1, 0].into_iter().for_each(|revision| self.compact(revision));
         let again = self.call::<CompactionResponse>("KV/Compact", &CompactionRequest::default());
         if again[0].is_ok() != again[1].is_ok() {
-            self.differs("compaction at 0");
+            self.record_difference("compaction at 0");
         }
         self.set("barrier", "", 0);
         self.barrier();
@@ -86,14 +87,14 @@ impl Comparison {
         self.barrier();
     }
 
-    pub fn errors_and_ties(&mut self) {
+    pub fn check_errors_and_ties(&mut self) {
         self.put(&PutRequest { ignore_value: true, lease: 99, ..put("missing", 0) });
         (0..40).for_each(|number| self.set(&format!("tie/{number}"), &format!("{}", number * 7 % 3), 0));
         self.range(&RangeRequest { sort_order: 2, sort_target: 4, ..all_keys() });
         self.delete(&DeleteRangeRequest { key: "tie/".into(), range_end: "tie0".into(), prev_kv: true });
     }
 
-    pub fn lease_ttls(&mut self) {
+    pub fn check_lease_ttls(&mut self) {
         let century = 100 * 365 * 24 * 3600;
         for ttl in [i64::MIN, -1, 0, 1, 2, century, century + 1, 9_000_000_000, 9_000_000_001, i64::MAX] {
             let request = LeaseGrantRequest { ttl, id: 0 };
@@ -105,19 +106,19 @@ impl Comparison {
             }
             if let [Ok(ios), Ok(etcd)] = &mut granted {
                 if ios.id > 0 && mem::replace(&mut ios.id, etcd.id) != etcd.id {
-                    self.differs("chosen lease ids");
+                    self.record_difference("chosen lease ids");
                 }
                 if (ios.ttl, etcd.ttl) == (1, 2) || (ios.ttl == century && etcd.ttl > century) {
-                    self.differs(if ttl < 2 { "shortest lease" } else { "longest lease" });
+                    self.record_difference(if ttl < 2 { "shortest lease" } else { "longest lease" });
                     ios.ttl = etcd.ttl;
                 }
             }
-            self.same(&request, &granted[0], &granted[1]);
+            self.assert_same(&request, &granted[0], &granted[1]);
         }
-        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 5000, id: 10 });
-        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4000, id: 11 });
-        self.leases();
-        self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4, id: 12 });
+        self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 5000, id: 10 });
+        self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4000, id: 11 });
+        self.compare_leases();
+        self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4, id: 12 });
         let attach = |key| operation(Request::RequestPut(PutRequest { lease: 12, ..put(key, 1) }));
         self.transaction(&txn(vec![attach("short/2"), attach("short/1")]));
         let leased_key = [RangeRequest { key: "short/1".into(), ..Default::default() }];
@@ -135,10 +136,10 @@ impl Comparison {
             matches!(codes, [None, Some(Code::InvalidArgument)] | [Some(Code::InvalidArgument), None]),
             "{name}: {codes:?}"
         );
-        self.differs(name);
+        self.record_difference(name);
     }
 
-    pub fn limits(&mut self) {
+    pub fn check_limits(&mut self) {
         let in_untaken_branch =
             |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
         [KEY_MAX - 1, KEY_MAX].into_iter().for_each(|length| self.put(&put(&"k".repeat(length), 1)));
@@ -147,7 +148,7 @@ impl Comparison {
         self.check_over_limit("size of a request", &in_untaken_branch(put("long", VALUE_MAX)));
         let overhead = put("long", VALUE_MAX).encoded_len() - VALUE_MAX;
         for length in [VALUE_MAX + 1, MESSAGE_MAX - overhead, MESSAGE_MAX - overhead + 1] {
-            self.equal::<PutResponse>(PUT, &put("long", length));
+            self.call_expecting_equal::<PutResponse>(PUT, &put("long", length));
         }
         for count in [126, 127, 128, 129] {
             let compare = vec![Compare { key: "a".into(), ..Default::default() }; count];
@@ -166,12 +167,12 @@ impl Comparison {
 
     /// Tests a revision whose previous key-value pairs (`prev_kv`) add up to several times the store's size limit for
     /// one reply.
-    pub fn large_revision(&mut self) {
+    pub fn check_large_revision(&mut self) {
         self.barrier();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));
         (0..12).for_each(|number| self.put(&PutRequest { lease: 10, ..put(&format!("large/{number}"), 600_000) }));
         self.create_watch(&WatchCreateRequest { fragment: true, key: Bytes::from("large/"), ..watch_all(0) });
-        self.equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 });
+        self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 });
         self.barrier();
     }
 }

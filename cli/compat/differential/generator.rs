@@ -37,7 +37,7 @@ pub struct Generator {
     /// The current revision of both servers.
     pub revision: i64,
     /// The revision of their last compaction.
-    pub compacted: i64,
+    pub compacted_revision: i64,
 }
 
 pub fn operation(request: Request) -> RequestOp {
@@ -46,7 +46,7 @@ pub fn operation(request: Request) -> RequestOp {
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
-        Self { random: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted: 0 }
+        Self { random: ChaCha8Rng::seed_from_u64(seed), revision: 1, compacted_revision: 0 }
     }
 
     pub fn below(&mut self, bound: i64) -> i64 {
@@ -67,7 +67,7 @@ impl Generator {
     }
 
     /// One of the `count` values of an enum, or occasionally an unknown value.
-    fn variant(&mut self, count: i64) -> i32 {
+    fn enum_value(&mut self, count: i64) -> i32 {
         if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.below(count) as i32 }
     }
 
@@ -91,9 +91,9 @@ impl Generator {
     pub fn revision(&mut self) -> i64 {
         match self.below(10) {
             0 => self.pick(&EXTREMES),
-            1 | 2 => self.compacted - 1 + self.below(3),
+            1 | 2 => self.compacted_revision - 1 + self.below(3),
             3 | 4 => self.revision - 1 + self.below(4),
-            _ => self.revision - self.below((self.revision - self.compacted).clamp(1, 40)),
+            _ => self.revision - self.below((self.revision - self.compacted_revision).clamp(1, 40)),
         }
     }
 
@@ -115,7 +115,7 @@ impl Generator {
             range_end: self.range_end(),
             limit: self.sometimes(2, |this| if this.one_in(8) { this.pick(&EXTREMES) } else { this.below(8) }),
             revision: self.sometimes(4, Self::revision),
-            sort_order: self.sometimes(2, |this| this.variant(3)),
+            sort_order: self.sometimes(2, |this| this.enum_value(3)),
             // An unknown sort target crashes etcd.
             sort_target: self.sometimes(2, |this| this.below(5) as i32),
             serializable: self.one_in(4),
@@ -133,7 +133,7 @@ impl Generator {
     }
 
     fn compare(&mut self) -> Compare {
-        let target = self.variant(5);
+        let target = self.enum_value(5);
         let operand_kind = if self.one_in(10) { self.below(6) as i32 } else { target };
         let target_union = match operand_kind {
             0 => Some(TargetUnion::Version(if self.one_in(8) { self.pick(&EXTREMES) } else { self.below(4) })),
@@ -144,29 +144,29 @@ impl Generator {
             _ => None,
         };
         let range_end = self.sometimes(3, Self::range_end);
-        Compare { result: self.variant(4), target, key: self.key(), range_end, target_union }
+        Compare { result: self.enum_value(4), target, key: self.key(), range_end, target_union }
     }
 
     pub fn transaction(&mut self) -> TxnRequest {
-        let only_reads = self.one_in(6);
-        self.nested(2, only_reads, &mut false)
+        let is_read_only = self.one_in(6);
+        self.nested(2, is_read_only, &mut false)
     }
 
     /// `has_deleted` is set after an open-ended delete. etcd crashes on a put that keeps the value or lease of a key
     /// deleted that way.
-    fn nested(&mut self, depth: u32, only_reads: bool, has_deleted: &mut bool) -> TxnRequest {
+    fn nested(&mut self, depth: u32, is_read_only: bool, has_deleted: &mut bool) -> TxnRequest {
         let compare = (0..self.below(3)).map(|_| self.compare()).collect();
         let mut branch = |this: &mut Self| {
             let length = this.below(5);
             let mut request = || match this.below(12) {
-                0 | 1 if depth > 0 => Some(Request::RequestTxn(this.nested(depth - 1, only_reads, has_deleted))),
+                0 | 1 if depth > 0 => Some(Request::RequestTxn(this.nested(depth - 1, is_read_only, has_deleted))),
                 2 if this.one_in(30) => None,
-                3..7 if !only_reads => {
+                3..7 if !is_read_only => {
                     let put = this.put();
                     let without_ignore = PutRequest { ignore_value: false, ignore_lease: false, ..put.clone() };
                     Some(Request::RequestPut(if *has_deleted { without_ignore } else { put }))
                 }
-                7 | 8 if !only_reads => {
+                7 | 8 if !is_read_only => {
                     let delete = this.delete();
                     *has_deleted |= delete.range_end == b"\0"[..];
                     Some(Request::RequestDeleteRange(delete))
@@ -184,7 +184,7 @@ impl Generator {
             range_end: self.range_end(),
             start_revision: self.sometimes(2, Self::revision),
             progress_notify: self.one_in(4),
-            filters: (0..self.pick(&[0, 0, 1, 2])).map(|_| self.variant(2)).collect(),
+            filters: (0..self.pick(&[0, 0, 1, 2])).map(|_| self.enum_value(2)).collect(),
             prev_kv: self.one_in(2),
             watch_id: self.sometimes(3, Self::watch_id),
             fragment: self.one_in(4),

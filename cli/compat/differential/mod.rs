@@ -10,8 +10,8 @@ mod watches;
 
 use crate::{
     etcd_import::Etcd,
-    fixture::{Cluster, own_address},
-    tools::{INSTALL, require, tool},
+    fixture::{Cluster, unique_loopback_address},
+    tools::{INSTALL_HINT, require, tool},
 };
 use generator::Generator;
 use iosdb_gateway::{
@@ -35,7 +35,7 @@ use std::{
 };
 use watches::Stream;
 
-const PAGE: &str = include_str!("../../../docs/etcd.md");
+const ETCD_PAGE: &str = include_str!("../../../docs/etcd.md");
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -49,11 +49,11 @@ struct Comparison {
     /// The ids of the open watches. Watch 0 is never cancelled, and sees every change.
     watches: BTreeSet<i64>,
     /// The highest start revision of a watch so far.
-    latest_start: i64,
+    start_revision_max: i64,
     /// How often each listed difference has occurred.
     differences: BTreeMap<&'static str, usize>,
     calls: usize,
-    refused: usize,
+    failed_calls: usize,
     events: usize,
 }
 
@@ -75,7 +75,7 @@ impl_has_header!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, C
 impl_has_header!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 
 /// Replaces the cluster id, member id and term with 1 if they are set, so that the two servers can be compared.
-fn without_identity(header: &mut Option<ResponseHeader>) {
+fn normalize_identity(header: &mut Option<ResponseHeader>) {
     if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
         [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
     }
@@ -86,17 +86,17 @@ fn all_keys() -> RangeRequest {
 }
 
 impl Comparison {
-    fn differs(&mut self, name: &'static str) {
+    fn record_difference(&mut self, name: &'static str) {
         *self.differences.entry(name).or_default() += 1;
     }
 
     #[track_caller]
-    fn same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
+    fn assert_same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
         let truncated = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
-        let (calls, Generator { revision, compacted, .. }) = (self.calls, &self.generator);
+        let (calls, Generator { revision, compacted_revision, .. }) = (self.calls, &self.generator);
         assert!(
             ios == etcd,
-            "call {calls}, revision {revision}, compacted at {compacted}\nrequest: {}\nIos:  {}\netcd: {}",
+            "call {calls}, revision {revision}, compacted at {compacted_revision}\nrequest: {}\nIos:  {}\netcd: {}",
             truncated(request),
             truncated(ios),
             truncated(etcd)
@@ -111,11 +111,11 @@ impl Comparison {
     ) -> [Result<Vec<R>, CallError>; 2] {
         let mut results = self.servers.each_mut().map(|server| server.call::<R>(method, requests));
         for response in results.iter_mut().flatten().flatten() {
-            without_identity(response.header());
+            normalize_identity(response.header());
             self.generator.revision = self.generator.revision.max(response.header().unwrap().revision);
         }
         self.calls += 1;
-        self.refused += usize::from(results[1].is_err());
+        self.failed_calls += usize::from(results[1].is_err());
         results
     }
 
@@ -125,9 +125,9 @@ impl Comparison {
     }
 
     /// Makes a call whose answers must be equal on both servers. Returns whether the call succeeded.
-    fn equal<R: HasHeader>(&mut self, method: &str, request: &(impl Message + Debug)) -> bool {
+    fn call_expecting_equal<R: HasHeader>(&mut self, method: &str, request: &(impl Message + Debug)) -> bool {
         let [ios, etcd] = self.call::<R>(method, request);
-        self.same(request, &ios, &etcd);
+        self.assert_same(request, &ios, &etcd);
         etcd.is_ok()
     }
 
@@ -149,14 +149,14 @@ impl Comparison {
             && ios.text.ends_with("key not found")
             && etcd.text.ends_with("lease not found")
         {
-            self.differs("one of several errors");
+            self.record_difference("one of several errors");
             *ios = etcd.clone();
         }
-        self.same(put, &results[0], &results[1]);
+        self.assert_same(put, &results[0], &results[1]);
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) {
-        self.equal::<DeleteRangeResponse>("KV/DeleteRange", delete);
+        self.call_expecting_equal::<DeleteRangeResponse>("KV/DeleteRange", delete);
     }
 
     fn range(&mut self, range: &RangeRequest) {
@@ -164,7 +164,7 @@ impl Comparison {
         if let [Ok(ios), Ok(etcd)] = &mut results {
             self.align_ties(range, ios, etcd);
         }
-        self.same(range, &results[0], &results[1]);
+        self.assert_same(range, &results[0], &results[1]);
     }
 
     /// Allows for a different order of keys that tie in a sorted range. Go's sort is stable only for up to 12 items.
@@ -180,7 +180,7 @@ impl Comparison {
             |(ios, etcd): (&KeyValue, &KeyValue)| ios == etcd || ios.key != etcd.key && sort_key(ios) == sort_key(etcd);
         let only_ties_differ = ios.kvs.len() == etcd.kvs.len() && ios.kvs.iter().zip(&etcd.kvs).all(is_tie);
         if etcd.count > 12 && ios.kvs != etcd.kvs && only_ties_differ {
-            self.differs("order of ties");
+            self.record_difference("order of ties");
             ios.kvs = etcd.kvs.clone();
         }
     }
@@ -191,12 +191,12 @@ impl Comparison {
             [Ok(ios), Ok(etcd)] => self.align_branch(transaction, ios, etcd),
             // etcd validates all puts before any range.
             [Err(ios), Err(etcd)] if ios.text.contains("required revision") && etcd.text.ends_with("not found") => {
-                self.differs("one of several errors");
+                self.record_difference("one of several errors");
                 *ios = etcd.clone();
             }
             _ => {}
         }
-        self.same(transaction, &results[0], &results[1]);
+        self.assert_same(transaction, &results[0], &results[1]);
     }
 
     fn align_branch(&mut self, transaction: &TxnRequest, ios: &mut TxnResponse, etcd: &TxnResponse) {
@@ -219,8 +219,8 @@ impl Comparison {
     /// (`prev_kv`).
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };
-        if self.equal::<CompactionResponse>("KV/Compact", &request) {
-            self.generator.compacted = revision;
+        if self.call_expecting_equal::<CompactionResponse>("KV/Compact", &request) {
+            self.generator.compacted_revision = revision;
         }
     }
 
@@ -228,7 +228,7 @@ impl Comparison {
         let mut results = self.call::<LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", request);
         if let [Ok(ios), Ok(etcd)] = &mut results {
             if !etcd.keys.is_sorted() {
-                self.differs("order of leases and their keys");
+                self.record_difference("order of leases and their keys");
                 etcd.keys.sort();
             }
             // The remaining TTLs may differ, because the servers are asked one after the other on a machine that may be
@@ -237,17 +237,17 @@ impl Comparison {
                 ios.ttl = etcd.ttl;
             }
         }
-        self.same(request, &results[0], &results[1]);
+        self.assert_same(request, &results[0], &results[1]);
     }
 
-    fn leases(&mut self) -> Vec<i64> {
+    fn compare_leases(&mut self) -> Vec<i64> {
         let [ios, mut etcd] =
             self.call::<LeaseLeasesResponse>("Lease/LeaseLeases", &LeaseLeasesRequest {}).map(Result::unwrap);
         if ios != etcd {
-            self.differs("order of leases and their keys");
+            self.record_difference("order of leases and their keys");
             etcd.leases.sort_by_key(|lease| lease.id.cast_unsigned());
         }
-        self.same(&"all leases", &ios, &etcd);
+        self.assert_same(&"all leases", &ios, &etcd);
         etcd.leases.iter().map(|lease| lease.id).collect()
     }
 
@@ -255,8 +255,8 @@ impl Comparison {
     fn compare_whole_state(&mut self) {
         self.barrier();
         self.range(&all_keys());
-        self.range(&RangeRequest { revision: self.generator.compacted, ..all_keys() });
-        self.leases().into_iter().for_each(|id| self.time_to_live(&LeaseTimeToLiveRequest { id, keys: true }));
+        self.range(&RangeRequest { revision: self.generator.compacted_revision, ..all_keys() });
+        self.compare_leases().into_iter().for_each(|id| self.time_to_live(&LeaseTimeToLiveRequest { id, keys: true }));
     }
 
     fn random_request(&mut self) {
@@ -281,9 +281,9 @@ impl Comparison {
             }
             86..89 => {
                 let request = LeaseGrantRequest { id: random.lease(), ttl: 100_000 * (1 + random.below(3)) };
-                self.equal::<LeaseGrantResponse>(GRANT, &request);
+                self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &request);
             }
-            89 => _ = self.equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
+            89 => _ = self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
             90 | 91 => {
                 let keys = random.one_in(2);
                 self.time_to_live(&LeaseTimeToLiveRequest { id, keys });
@@ -291,7 +291,7 @@ impl Comparison {
             92 => {
                 let requests = [id, random.lease(), random.lease()].map(|id| LeaseKeepAliveRequest { id });
                 let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", &requests);
-                self.same(&requests, &ios, &etcd);
+                self.assert_same(&requests, &ios, &etcd);
             }
             93 => {
                 self.barrier();
@@ -318,7 +318,7 @@ impl Comparison {
 fn require_etcd_3_5() {
     let version = require(tool("etcd").arg("--version"));
     let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());
-    assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL}\n{version}");
+    assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL_HINT}\n{version}");
 }
 
 fn env_number(name: &str, default: u64) -> u64 {
@@ -327,7 +327,7 @@ fn env_number(name: &str, default: u64) -> u64 {
 
 /// The first column of the table of differences.
 fn listed_differences() -> BTreeSet<&'static str> {
-    let (_, section) = PAGE.split_once("## Differences in single answers").expect("the page has the list");
+    let (_, section) = ETCD_PAGE.split_once("## Differences in single answers").expect("the page has the list");
     let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
     rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
 }
@@ -337,7 +337,7 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     require_etcd_3_5();
     let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 2000), env_number("IOS_DIFFERENTIAL_SEED", 1));
     let cluster = Cluster::start(1, "");
-    let etcd = Etcd::start(own_address(), cluster.root.path());
+    let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
     cluster.leader();
     let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
     let mut comparison = Comparison {
@@ -345,28 +345,30 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
         servers,
         generator: Generator::new(seed),
         watches: BTreeSet::new(),
-        latest_start: 0,
+        start_revision_max: 0,
         differences: BTreeMap::new(),
         calls: 0,
-        refused: 0,
+        failed_calls: 0,
         events: 0,
     };
     let idle = comparison.begin_idle_streams();
-    comparison.before_the_first_compaction();
-    comparison.errors_and_ties();
-    comparison.lease_ttls();
+    comparison.check_first_compaction();
+    comparison.check_errors_and_ties();
+    comparison.check_lease_ttls();
     for number in 1..=requests {
         comparison.random_request();
         if number % 100 == 0 {
             comparison.compare_whole_state();
         }
     }
-    comparison.limits();
-    comparison.large_revision();
+    comparison.check_limits();
+    comparison.check_large_revision();
     comparison.compare_whole_state();
     comparison.end_idle_streams(idle);
-    let Comparison { calls, refused, events, differences, .. } = comparison;
-    println!("seed {seed}: {calls} calls, {refused} of them refused, {events} events; differences: {differences:#?}");
+    let Comparison { calls, failed_calls, events, differences, .. } = comparison;
+    println!(
+        "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
+    );
     assert_eq!(
         differences.into_keys().collect::<BTreeSet<_>>(),
         listed_differences(),

@@ -1,6 +1,6 @@
 //! One watch stream per server. Events arrive asynchronously, so they are collected and compared at barriers.
 
-use super::{Comparison, server::Server, without_identity};
+use super::{Comparison, normalize_identity, server::Server};
 use crate::fixture::TIMEOUT;
 use iosdb_gateway::{
     client::ClientCall,
@@ -19,20 +19,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const PROGRESS: RequestUnion = RequestUnion::ProgressRequest(WatchProgressRequest {});
+pub const PROGRESS_REQUEST: RequestUnion = RequestUnion::ProgressRequest(WatchProgressRequest {});
 
 pub struct Stream {
     call: ClientCall,
     /// Responses that create or cancel a watch.
-    controls: VecDeque<WatchResponse>,
+    control_responses: VecDeque<WatchResponse>,
     /// The events of each watch since the last barrier, and the number of responses that carried them.
     events: BTreeMap<i64, (Vec<Event>, usize)>,
     /// The revision that each open watch has reported as its progress.
-    reached: BTreeMap<i64, i64>,
+    watch_revisions: BTreeMap<i64, i64>,
     /// The revision in the last response to a progress request.
-    pub progress: i64,
+    pub progress_revision: i64,
     /// Number of progress notifications for single watches.
-    pub notices: usize,
+    pub progress_notifications: usize,
 }
 
 fn revision_of(event: &Event) -> i64 {
@@ -41,8 +41,15 @@ fn revision_of(event: &Event) -> i64 {
 
 impl Stream {
     pub fn open(server: &mut Server) -> Self {
-        let (call, controls) = (server.open("Watch/Watch"), VecDeque::new());
-        Self { call, controls, events: BTreeMap::new(), reached: BTreeMap::new(), progress: 0, notices: 0 }
+        let (call, control_responses) = (server.open("Watch/Watch"), VecDeque::new());
+        Self {
+            call,
+            control_responses,
+            events: BTreeMap::new(),
+            watch_revisions: BTreeMap::new(),
+            progress_revision: 0,
+            progress_notifications: 0,
+        }
     }
 
     pub fn send(&mut self, request: &RequestUnion) {
@@ -67,19 +74,19 @@ impl Stream {
     fn on_response(&mut self, mut response: WatchResponse) {
         let (id, revision) = (response.watch_id, response.header.unwrap().revision);
         if response.created || response.canceled {
-            self.reached.remove(&id);
-            without_identity(&mut response.header);
-            return self.controls.push_back(response);
+            self.watch_revisions.remove(&id);
+            normalize_identity(&mut response.header);
+            return self.control_responses.push_back(response);
         }
         if id == -1 {
-            self.progress = revision;
-            return self.reached.values_mut().for_each(|reached| *reached = revision.max(*reached));
+            self.progress_revision = revision;
+            return self.watch_revisions.values_mut().for_each(|reached| *reached = revision.max(*reached));
         }
-        let reached = self.reached.entry(id).or_default();
+        let reached = self.watch_revisions.entry(id).or_default();
         let is_new = |event: &Event| *reached < revision_of(event) && revision_of(event) <= revision;
         assert!(response.events.iter().all(is_new), "watch {id} had reached {reached}, and gets {response:?}");
         let Some(last) = response.events.last() else {
-            self.notices += 1;
+            self.progress_notifications += 1;
             return *reached = revision;
         };
         if !response.fragment {
@@ -90,7 +97,7 @@ impl Stream {
         *responses += 1;
     }
 
-    pub fn has_events(&self, watches: usize) -> bool {
+    pub fn has_events_for(&self, watches: usize) -> bool {
         self.events.len() == watches
     }
 }
@@ -100,10 +107,10 @@ impl Comparison {
     fn compare_control(&mut self, request: &RequestUnion) -> WatchResponse {
         let [ios, etcd] = [0, 1].map(|side| {
             let what = format!("the answer of server {side} to {request:?}");
-            self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.controls.is_empty());
-            self.streams[side].controls.pop_front().unwrap()
+            self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());
+            self.streams[side].control_responses.pop_front().unwrap()
         });
-        self.same(request, &ios, &etcd);
+        self.assert_same(request, &ios, &etcd);
         etcd
     }
 
@@ -116,14 +123,14 @@ impl Comparison {
         }
         self.watches.insert(created.watch_id);
         // etcd reports no progress while a stream has a watch whose start revision is compacted or in the future.
-        let is_compacted = (1..self.generator.compacted).contains(&start);
+        let is_compacted = (1..self.generator.compacted_revision).contains(&start);
         if is_compacted {
-            assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted);
+            assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted_revision);
         }
         if is_compacted || start > self.generator.revision + 10 {
             return self.cancel_watch(created.watch_id);
         }
-        self.latest_start = self.latest_start.max(start);
+        self.start_revision_max = self.start_revision_max.max(start);
     }
 
     /// Cancels a watch, which must have no events in flight. A request with an unknown id gets no answer; the next
@@ -140,7 +147,7 @@ impl Comparison {
     pub fn barrier(&mut self) {
         // A new revision distinguishes the awaited progress response from older ones.
         self.set("barrier", "", 0);
-        while self.generator.revision < self.latest_start {
+        while self.generator.revision < self.start_revision_max {
             self.set("barrier", "", 0);
         }
         let revision = self.generator.revision;
@@ -149,25 +156,29 @@ impl Comparison {
             let mut next_request_at = Instant::now();
             stream.wait(server, "progress", |stream| {
                 if Instant::now() >= next_request_at {
-                    stream.send(&PROGRESS);
+                    stream.send(&PROGRESS_REQUEST);
                     next_request_at = Instant::now() + Duration::from_millis(20);
                 }
-                stream.progress == revision
+                stream.progress_revision == revision
             });
         }
         self.compare_events();
     }
 
     pub fn compare_events(&mut self) {
-        self.same(&"nothing", &self.streams[0].controls, &self.streams[1].controls);
+        self.assert_same(
+            &"no pending control responses",
+            &self.streams[0].control_responses,
+            &self.streams[1].control_responses,
+        );
         let [ios, etcd] = self.streams.each_mut().map(|stream| mem::take(&mut stream.events));
         for id in ios.keys().chain(etcd.keys().filter(|id| !ios.contains_key(id))) {
             let [(mut ios, ios_responses), (mut etcd, etcd_responses)] =
                 [&ios, &etcd].map(|events| events.get(id).cloned().unwrap_or_default());
             if ios_responses != etcd_responses {
-                self.differs("batches of events");
+                self.record_difference("batches of events");
             }
-            let is_oldest = |event: &mut Event| revision_of(event) == self.generator.compacted;
+            let is_oldest = |event: &mut Event| revision_of(event) == self.generator.compacted_revision;
             let [from_ios, from_etcd] =
                 [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_oldest).collect::<Vec<_>>());
             if from_ios != from_etcd {
@@ -176,10 +187,10 @@ impl Comparison {
                     from_etcd.iter().all(|expected| from_ios.any(|event| event == *expected)),
                     "watch {id} lacks one of {from_etcd:?}"
                 );
-                self.differs("events at the compacted revision");
+                self.record_difference("events at the compacted revision");
             }
-            self.same(&format!("watch {id}: the number of events"), &ios.len(), &etcd.len());
-            ios.iter().zip(&etcd).for_each(|(ios, etcd)| self.same(&format!("watch {id}"), ios, etcd));
+            self.assert_same(&format!("watch {id}: the number of events"), &ios.len(), &etcd.len());
+            ios.iter().zip(&etcd).for_each(|(ios, etcd)| self.assert_same(&format!("watch {id}"), ios, etcd));
             self.events += ios.len();
         }
     }

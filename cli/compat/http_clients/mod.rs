@@ -12,9 +12,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
+const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
 /// A watch of the key `a` from the first revision on. Its stream initially has two lines.
-const WATCH: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
+const WATCH_REQUEST: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
 /// Requests that change nothing, with their expected status codes.
 const READS: [(&str, &str, &str, u16); 11] = [
     ("GET", "/readyz?verbose", "", 200),
@@ -27,9 +27,9 @@ const READS: [(&str, &str, &str, u16); 11] = [
     ("POST", "/v3/kv/range", r#"{"key": "YQ=="}"#, 200),
     ("POST", "/v3/kv/put", "{}", 400),
     ("POST", "/v3/nowhere", "{}", 404),
-    ("POST", "/v3/watch", WATCH, 200),
+    ("POST", "/v3/watch", WATCH_REQUEST, 200),
 ];
-const WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
+const READS_WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
     [("GET", "/readyz", "", 503), ("HEAD", "/health", "", 503), ("GET", "/livez", "", 200)];
 
 #[derive(PartialEq, Debug)]
@@ -48,7 +48,7 @@ struct Client {
     url: String,
     version: &'static str,
     /// The files of the CA certificate and, optionally, of a client certificate and its key.
-    files: Vec<String>,
+    certificate_files: Vec<String>,
 }
 
 impl Client {
@@ -56,12 +56,15 @@ impl Client {
         let (mut command, url) = (tool(&self.program[0]), format!("{}{path}", self.url));
         command.args(&self.program[1..]);
         if self.program[0] != "curl" {
-            command.args([method, &url, body]).args(&self.files);
+            command.args([method, &url, body]).args(&self.certificate_files);
             return command;
         }
         command.args(["-sSiN", "--noproxy", "*", "--max-time", "20", &url]);
         command.args(
-            ["--cacert", "--cert", "--key"].iter().zip(&self.files).flat_map(|(flag, file)| [flag, file.as_str()]),
+            ["--cacert", "--cert", "--key"]
+                .iter()
+                .zip(&self.certificate_files)
+                .flat_map(|(flag, file)| [flag, file.as_str()]),
         );
         match method {
             "GET" => &mut command,
@@ -81,7 +84,7 @@ impl Client {
         let head = head.map(|line| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned())));
         let is_kept = |name: &str| !["date", "connection", "transfer-encoding"].contains(&name);
         let headers = head.flatten().filter(|(name, _)| is_kept(name)).collect();
-        let body = lines.take(if body == WATCH { 2 } else { usize::MAX }).collect::<Vec<_>>().join("\n");
+        let body = lines.take(if body == WATCH_REQUEST { 2 } else { usize::MAX }).collect::<Vec<_>>().join("\n");
         child.kill().unwrap();
         child.wait().unwrap();
         Answer { status: words[1].parse().unwrap(), headers, body }
@@ -103,11 +106,11 @@ fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
 }
 
 /// The clients to compare. The first one speaks HTTP/1.1 without TLS.
-fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
+fn clients(cluster: &Cluster, certificate_files: &[String]) -> Vec<Client> {
     let (plain, tls) = (format!("http://{}", cluster.http_address(0)), format!("https://{}", cluster.etcd_address(0)));
     let client = |program: &[&str], url: &String, version| {
         let program = program.iter().map(ToString::to_string).collect();
-        Client { program, url: url.clone(), version, files: files.to_vec() }
+        Client { program, url: url.clone(), version, certificate_files: certificate_files.to_vec() }
     };
     let mut clients = vec![
         client(&["curl"], &plain, "HTTP/1"),
@@ -115,10 +118,10 @@ fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
         client(&["curl"], &tls, "HTTP/2"),
     ];
     let program = cluster.root.path().join("client").display().to_string();
-    let built = tool("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCES).output();
+    let built = tool("go").args(["build", "-o", &program, "client.go"]).current_dir(SOURCE_DIR).output();
     assert_success(&built.unwrap());
     clients.push(client(&[&program], &tls, "HTTP/2"));
-    clients.push(client(&["node", &format!("{SOURCES}/client.js")], &tls, "HTTP/1"));
+    clients.push(client(&["node", &format!("{SOURCE_DIR}/client.js")], &tls, "HTTP/1"));
     clients
 }
 
@@ -137,8 +140,8 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
 }
 
 fn check_clients(has_client_ca: bool) {
-    let (mut cluster, files) = start(has_client_ca);
-    let clients = clients(&cluster, &files);
+    let (mut cluster, certificate_files) = start(has_client_ca);
+    let clients = clients(&cluster, &certificate_files);
     compare(&clients, &READS);
     for client in &clients {
         assert!(client.ask("GET", "/metrics", "").body.contains("\nios_member_id 0\n"), "{client:?}");
@@ -154,15 +157,18 @@ fn check_clients(has_client_ca: bool) {
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
         assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", large_file.display())).status, 413, "{curl:?}");
     }
-    check_prometheus(&cluster, &files);
+    check_prometheus(&cluster, &certificate_files);
     cluster.kill(1);
     eventually("the quorum is lost", || get(cluster.http_address(0), "/readyz").0 == 503);
-    compare(&clients, &WITHOUT_QUORUM);
+    compare(&clients, &READS_WITHOUT_QUORUM);
 }
 
 /// Checks that Prometheus can scrape the member with and without TLS.
-fn check_prometheus(cluster: &Cluster, files: &[String]) {
-    let tls = ["ca_file", "cert_file", "key_file"].iter().zip(files).map(|(key, file)| format!("{key}: '{file}'"));
+fn check_prometheus(cluster: &Cluster, certificate_files: &[String]) {
+    let tls = ["ca_file", "cert_file", "key_file"]
+        .iter()
+        .zip(certificate_files)
+        .map(|(key, file)| format!("{key}: '{file}'"));
     let tls = tls.collect::<Vec<_>>().join(", ");
     let job = |scheme, target| {
         let targets = format!("static_configs: [targets: ['{target}']]");
@@ -170,18 +176,18 @@ fn check_prometheus(cluster: &Cluster, files: &[String]) {
     };
     let jobs = job("http", cluster.http_address(0)) + &job("https", cluster.etcd_address(0));
     let prometheus = Prometheus::start(cluster.root.path(), &jobs);
-    eventually("Prometheus has the metrics of both", || {
+    eventually("Prometheus has the metrics of both jobs", || {
         let found = prometheus.query("ios_tls_certificate_expiry_timestamp_seconds");
         found.contains(r#""job":"http""#) && found.contains(r#""job":"https""#)
     });
 }
 
 #[test]
-fn stock_clients_get_the_same_answers_with_tls() {
+fn standard_clients_get_the_same_answers_with_tls() {
     check_clients(false);
 }
 
 #[test]
-fn stock_clients_get_the_same_answers_with_client_certificates() {
+fn standard_clients_get_the_same_answers_with_client_certificates() {
     check_clients(true);
 }

@@ -16,14 +16,14 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Fixed ports on a host dedicated to the member, such as one from [`own_address`].
-    pub fn on(host: Ipv4Addr) -> Self {
+    /// Fixed ports on a host dedicated to the member, such as one from [`unique_loopback_address`].
+    pub fn on_host(host: Ipv4Addr) -> Self {
         let [peer, client, http, etcd] = [7100, 7200, 7300, 7400].map(|port| (host, port).into());
         Self { peer, client, http, etcd }
     }
 
     /// Free ports on 127.0.0.1, which is the only loopback address on some systems.
-    pub fn free(members: u8) -> Result<Vec<Self>, LaunchError> {
+    pub fn with_free_ports(members: u8) -> Result<Vec<Self>, LaunchError> {
         // All ports stay bound until this function returns, so that none is returned twice.
         let mut listeners = Vec::new();
         let mut next = || {
@@ -51,7 +51,7 @@ pub fn configuration(settings: &str, members: &[Addresses]) -> String {
 }
 
 /// A random loopback address, so that concurrent clusters share no port. On Linux, all of 127.0.0.0/8 is local.
-pub fn own_address() -> Ipv4Addr {
+pub fn unique_loopback_address() -> Ipv4Addr {
     let [a, b, c, ..] = RandomState::new().hash_one(()).to_le_bytes().map(|byte| byte.clamp(1, 254));
     Ipv4Addr::new(127, a, b, c)
 }

@@ -6,7 +6,7 @@
 //! use iosdb_core::Span;
 //! use iosdb_harness::{Addresses, LocalCluster};
 //!
-//! let addresses = Addresses::free(3)?;
+//! let addresses = Addresses::with_free_ports(3)?;
 //! let mut cluster = LocalCluster::prepare("ios".as_ref(), "cluster".as_ref(), "", &addresses)?;
 //! cluster.start()?;
 //! let leader = cluster.await_leader(Span::secs(20))?;
@@ -24,7 +24,7 @@ mod cluster;
 mod error;
 mod member;
 
-pub use addresses::{Addresses, configuration, own_address};
+pub use addresses::{Addresses, configuration, unique_loopback_address};
 pub use cluster::LocalCluster;
 pub use error::LaunchError;
 pub use member::{MemberProcess, describe_exit};

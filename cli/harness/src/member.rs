@@ -70,7 +70,7 @@ impl MemberProcess {
 
     /// Starts `command` as the process of this member. Panics if the member is already running.
     pub fn spawn(&mut self, command: &mut Command) -> Result<(), LaunchError> {
-        assert!(self.child.is_none(), "n{} runs already", self.id);
+        assert!(self.child.is_none(), "n{} is already running", self.id);
         let log = File::options().create(true).append(true).open(&self.log_file);
         let log = log.map_err(|error| LaunchError::cannot(format_args!("write {}", self.log_file.display()), error))?;
         self.log_offset = log.metadata().map_or(0, |file| file.len() as usize);
@@ -85,7 +85,7 @@ impl MemberProcess {
     }
 
     pub fn signal(&self, signal: Signal) -> Result<(), LaunchError> {
-        let pid = self.pid().ok_or_else(|| LaunchError(format!("n{} does not run", self.id)))?;
+        let pid = self.pid().ok_or_else(|| LaunchError(format!("n{} is not running", self.id)))?;
         kill_process(pid, signal).map_err(|error| LaunchError::cannot(format_args!("signal n{}", self.id), error))
     }
 

@@ -1,5 +1,5 @@
 //! The spellings of `etcdctl` and `redis-cli`. A spelling with a clear meaning in Ios is translated before the command
-//! line is parsed. Any other gets an error that names the Ios alternative.
+//! line is parsed. Any other gets an error that suggests the Ios alternative.
 //!
 //! A spelling that only renames a command or an option is an alias in its definition, and is not listed here.
 
@@ -49,7 +49,7 @@ const TRANSLATIONS: &[(&str, &str)] = &[
 ];
 
 const NO_USERS: &str = "Ios has no users, roles or passwords: whoever reaches its ports may read and write";
-const USE_ENDPOINTS: &str = "to name a member: ios --endpoints HOST:PORT COMMAND";
+const USE_ENDPOINTS: &str = "to select a member: ios --endpoints HOST:PORT COMMAND";
 const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
 
@@ -57,17 +57,17 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 /// has at least as many words.
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
-    ("alarm", "an alarm ends by itself with its cause. To see all problems and their remedies: ios doctor"),
+    ("alarm", "an alarm clears when its cause is gone. To see all problems and their remedies: ios doctor"),
     ("auth|user|role|acl", NO_USERS),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
     ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),
-    ("endpoint hashkv", "members compare their states by themselves. To see whether all is well: ios doctor"),
+    ("endpoint hashkv", "members compare their states automatically. To see whether all is well: ios doctor"),
     ("endpoint", "use ios status, or ios health"),
     ("make-mirror", "to copy a running etcd and follow its changes: ios import --etcd http://HOST:PORT"),
     ("member promote", "to give a vote to a member that has joined: ios member add ID"),
     ("member update", "to change the addresses of a member: ios member move ID --peer HOST:PORT"),
     // The ids that etcdctl prints are not those of Ios, so a number could mean either of two members.
-    ("move-leader", "name the new leader as ios status prints it: ios transfer --to n2"),
+    ("move-leader", "use the member id that ios status prints: ios transfer --to n2"),
     ("snapshot restore", "for each member: ios restore FILE --id ID --config ios.toml --data DIRECTORY"),
     ("snapshot|save|bgsave", "to save the state: ios backup FILE"),
     // Commands of redis-cli.
@@ -82,7 +82,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("set KEY VALUE ex|px TIME nx", USE_LOCK),
     ("set KEY VALUE xx", "to write only a key that exists: ios txn 'if version(KEY) > 0 then put KEY VALUE'"),
     ("expire|pexpire|expireat|setex|psetex", "write the key with its time to live: ios put KEY VALUE --ttl 60s"),
-    ("ttl|pttl", "ios get KEY -o json names the lease of a key, and ios lease show ID prints its time"),
+    ("ttl|pttl", "ios get KEY -o json shows the lease of a key, and ios lease show ID prints its TTL"),
     ("persist", "a key that is written without a lease stays: ios put KEY VALUE"),
     ("flushall|flushdb", "to delete all keys: ios delete --all"),
     ("subscribe|psubscribe|monitor|publish", "ios watch PREFIX prints the changes that ios put KEY VALUE makes"),
@@ -119,13 +119,13 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
 const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
-    ("put", "--ignore-value", "give the value again: ios put KEY VALUE --lease ID"),
+    ("put", "--ignore-value", "specify the value again: ios put KEY VALUE --lease ID"),
     ("delete", "--prev-kv", "to see the previous value: ios txn 'get KEY; delete KEY'"),
     ("delete", "--from-key|--range", USE_PREFIX),
     ("watch", "--prev-kv", "ios watch PREFIX -o json prints the previous entry with each change"),
     ("watch", "--progress-notify|--interactive|-i", "ios watch PREFIX prints changes only, each with its revision"),
     ("txn", "--interactive|-i", TXN_USAGE),
-    ("compact", "--physical", "members free the space by themselves, soon after: ios compact REVISION"),
+    ("compact", "--physical", "members free the space automatically after a compaction: ios compact REVISION"),
     ("member", "--peer-urls|--learner", "start it with ios serve --id ID --join HOST:PORT, then: ios member add ID"),
     (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
     (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the whole wait"),
@@ -156,21 +156,21 @@ const ARGUMENT_ADVICE: &[(&str, &str)] = &[
 const ANY: &str = "*";
 
 /// Whether `word` is one of `choices`, which are separated by `|`.
-fn is_among(word: &[u8], choices: &str) -> bool {
+fn is_one_of(word: &[u8], choices: &str) -> bool {
     choices.split('|').any(|choice| choice.as_bytes().eq_ignore_ascii_case(word))
 }
 
 fn applies_to(command: &str, commands: &str) -> bool {
-    commands == ANY || is_among(command.as_bytes(), commands)
+    commands == ANY || is_one_of(command.as_bytes(), commands)
 }
 
 /// If `words` begin with the pattern, returns its placeholders, each with the text that it matched.
-fn matches<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
+fn match_pattern<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
     let (mut words, mut captures) = (words.iter().map(|word| word.as_bytes()), Vec::new());
     for part in pattern.split(' ') {
         let word = words.next()?;
         if !part.starts_with(char::is_uppercase) {
-            is_among(word, part).then_some(())?;
+            is_one_of(word, part).then_some(())?;
         } else if word.starts_with(b"-") {
             return None;
         } else if let Some(name) = part.strip_suffix('*') {
@@ -214,8 +214,8 @@ fn command_name<'c>(root: &'c Command, line: &[OsString]) -> &'c str {
 }
 
 /// Whether `word` is the first word of a pattern in `TRANSLATIONS` or `ADVICE`.
-pub fn is_listed(word: &[u8]) -> bool {
-    TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_among(word, pattern.split(' ').next().unwrap_or_default()))
+pub fn is_foreign_command(word: &[u8]) -> bool {
+    TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_one_of(word, pattern.split(' ').next().unwrap_or_default()))
 }
 
 /// Translates a command line to Ios syntax. Fails with advice if Ios lacks the command.
@@ -229,12 +229,13 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     }
     let words = &line[position..];
     let translation = TRANSLATIONS.iter().find_map(|(pattern, replacement)| {
-        let captures = matches(pattern, words)?;
+        let captures = match_pattern(pattern, words)?;
         Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &captures)).collect::<Vec<_>>()))
     });
     let translated_words = translation.as_ref().map_or(0, |(length, _)| *length);
-    let is_longer_match =
-        |pattern: &'static str| pattern.split(' ').count() > translated_words && matches(pattern, words).is_some();
+    let is_longer_match = |pattern: &'static str| {
+        pattern.split(' ').count() > translated_words && match_pattern(pattern, words).is_some()
+    };
     if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_longer_match(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
@@ -261,7 +262,7 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
     };
     let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
-            let applies = |scope, options| applies_to(command, scope) && is_among(option.as_bytes(), options);
+            let applies = |scope, options| applies_to(command, scope) && is_one_of(option.as_bytes(), options);
             let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(scope, options, _)| applies(scope, options)) else {
                 return error;
             };

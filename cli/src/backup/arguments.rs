@@ -11,13 +11,13 @@ pub struct Backup {
     /// The file to write, a pipe, or - for standard output. An old backup is replaced once the new one is complete
     #[arg(required = true)]
     pub file: Option<PathBuf>,
-    /// Take what one member has, even if the cluster has no quorum. The last writes may be missing
+    /// Copy the local state of one member, even if the cluster has no quorum. The latest writes may be missing
     #[arg(long)]
     pub stale: bool,
-    /// Go on, and take another backup after each such time, as a new file with its date in the name
+    /// Keep running and take a backup at this interval, each in a new file with the date in its name
     #[arg(long, value_name = "TIME", value_parser = span)]
     pub every: Option<Span>,
-    /// Write a new file with its date in the name, then delete the oldest of these files but N
+    /// Write a new file with the date in its name, then delete all such files except the newest N
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
     #[command(subcommand)]
@@ -36,11 +36,11 @@ pub enum BackupCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct Restore {
-    /// The backup, of `ios backup` or `etcdctl snapshot save`, or - for standard input. All members need the same
+    /// A file from `ios backup` or `etcdctl snapshot save`, or - for standard input. Use the same file for all members
     pub file: PathBuf,
     #[command(flatten)]
     pub member: MemberArguments,
-    /// Leave out the leases and their keys, so that all locks are free at once. All members need the same choice
+    /// Leave out the leases and their keys, so that all locks are free at once. Use it for all members or for none
     #[arg(long)]
     pub drop_leases: bool,
 }

@@ -41,7 +41,7 @@ pub fn write(
     let mut writer = Writer::open(target)?;
     writer.write(&head_bytes)?;
     let mut snapshotter = Snapshotter::begin(state, history);
-    while !snapshotter.is_over() {
+    while !snapshotter.is_finished() {
         if let Some(bytes) = snapshotter.block(state, CHUNK_BYTES, |block| encoder.block(block)) {
             writer.write(&bytes.expect("our own snapshot is valid"))?;
         }
@@ -50,7 +50,7 @@ pub fn write(
     writer.finish().map(|_| head)
 }
 
-pub(super) fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
+pub(super) fn io_error(action: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
     let action = format!("{action} {}", path.display());
     move |error| CommandError::system(&action, error)
 }
@@ -66,7 +66,7 @@ pub(super) fn read_head(path: &Path) -> Option<Head> {
 
 /// The name of a backup in a series: `path` with the date before its extension. `time` has the format of the time in
 /// [`Head`].
-pub fn dated(path: &Path, time: &str) -> PathBuf {
+pub fn dated_path(path: &Path, time: &str) -> PathBuf {
     let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
     let (stem, suffix) = name_parts(path);
     path.with_file_name(format!("{stem}-{date}{suffix}"))
@@ -98,7 +98,7 @@ pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
 pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), CommandError> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let entries = entries.map_err(failed("read", directory))?;
+    let entries = entries.map_err(io_error("read", directory))?;
     let mut names: Vec<String> = entries
         .into_iter()
         .filter_map(|entry| entry.file_name().into_string().ok())
@@ -112,7 +112,7 @@ pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Com
     let surplus = names.len().saturating_sub(keep);
     names[..surplus].iter().try_for_each(|name| {
         let old = directory.join(name);
-        fs::remove_file(&old).map_err(failed("delete", &old))
+        fs::remove_file(&old).map_err(io_error("delete", &old))
     })
 }
 
@@ -151,10 +151,12 @@ impl Contents {
 fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
     let invalid = |why: &str| Err(CommandError::new(Exit::Usage, why));
     match path.as_os_str() == "-" {
-        true if io::stdin().is_terminal() => invalid("standard input is a terminal. Name a backup, or pipe one in"),
+        true if io::stdin().is_terminal() => {
+            invalid("standard input is a terminal. Specify a backup file, or pipe one in")
+        }
         true => Ok(Box::new(io::stdin())),
         false if path.is_dir() => invalid(&format!("{} is a directory. Name the file of a backup", path.display())),
-        false => Ok(Box::new(File::open(path).map_err(failed("read", path))?)),
+        false => Ok(Box::new(File::open(path).map_err(io_error("read", path))?)),
     }
 }
 
@@ -163,7 +165,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let invalid = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
     let truncated = || invalid("is cut off: its end is missing");
-    let damaged = || invalid("is damaged: its content does not fit its checksum");
+    let damaged = || invalid("is damaged: its content does not match its checksum");
     let unreadable = |error: io::Error| match error.kind() {
         ErrorKind::UnexpectedEof => truncated(),
         _ => CommandError::system(&format!("read {name}"), error),
@@ -193,12 +195,12 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
         if left == 0 {
             break;
         }
-        restorer.take(&length).map_err(|_| damaged())?;
+        restorer.feed(&length).map_err(|_| damaged())?;
         while left > 0 {
             let chunk = &mut chunk[..left.min(CHUNK_BYTES)];
             input.read_exact(chunk).map_err(unreadable)?;
             checksum.add(chunk);
-            restorer.take(chunk).map_err(|_| damaged())?;
+            restorer.feed(chunk).map_err(|_| damaged())?;
             left -= chunk.len();
         }
     }
@@ -224,7 +226,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("all.ios");
         let times = ["2026-12-22T13:40:06Z", "2026-12-22T13:40:05Z", "2027-01-01T00:00:00Z", "2026-02-22T13:40:06Z"];
-        let series = times.map(|time| dated(&path, time));
+        let series = times.map(|time| dated_path(&path, time));
         assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z.ios");
         let others = ["all.ios", "all-20251222T134006Z.io", "all-20251222T13400Z.ios", "x-20251222T134006Z.ios"];
         let others = others.map(|name| root.path().join(name));

@@ -22,7 +22,7 @@ use crate::{
     temporary,
 };
 use arguments::{Backup, BackupCommand};
-use file::{dated, delete_oldest};
+use file::{dated_path, delete_oldest};
 use iosdb_client::driver::find_cluster;
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, Revision, Span,
@@ -83,11 +83,11 @@ fn wait(duration: Span) {
 fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
     let is_series = arguments.every.is_some() || arguments.keep.is_some();
     let series = path;
-    let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
+    let path = &if is_series { dated_path(series, &utc(unix_ns())) } else { path.to_owned() };
     if is_series {
         // A series writes only to names with a date, so a regular file under the undated name does no harm.
         if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
-            let message = "--every and --keep write files with a date in the name. Name a file, not a stream";
+            let message = "--every and --keep write files with a date in the name. Specify a file, not a stream";
             return Err(CommandError::new(Exit::Usage, message));
         }
         remove_abandoned(series);
@@ -213,7 +213,7 @@ fn copy_from(
 }
 
 fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
-    let invalid = |_| io::Error::other("what it sent is not a snapshot");
+    let invalid = |_| io::Error::other("the received data is not a snapshot");
     let (mut encoder, head_bytes) = Encoder::begin(head);
     writer.write(&head_bytes)?;
     let mut clock = Clock::default();

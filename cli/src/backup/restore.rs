@@ -25,7 +25,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let Backup { head, state, configuration, .. } = file::read(&arguments.file, &config.configuration)?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
-        let message = format!("the backup is of a cluster that runs the service {theirs}; ios runs only {ours}");
+        let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");
         return Err(CommandError::new(Exit::Usage, message));
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
@@ -37,7 +37,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();
             let message = format!(
-                "data directory {path} holds a member's data already, which stays as it is. Name a new directory, or \
+                "data directory {path} holds a member's data already, which stays as it is. Use a new directory, or \
                  move this one away first"
             );
             CommandError::new(Exit::Usage, message)
@@ -50,7 +50,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     notice(format_args!("restored {id} of a new cluster with {key_count} keys, as of revision {}", head.revision));
     if leases > 0 {
         let lease_handling = match policy {
-            RestoredLeases::Keep => "stay under new ids, and their time starts again; --drop-leases leaves them out",
+            RestoredLeases::Keep => "stay under new ids, and their TTLs restart; --drop-leases leaves them out",
             RestoredLeases::Drop => "are left out",
         };
         notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
@@ -66,7 +66,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         ));
     }
     if config.members.len() > 1 {
-        notice("it begins when all its members have been restored from this file and started");
+        notice("the cluster bootstraps when all its members have been restored from this file and started");
     }
     notice(format_args!("start this member: {}", command.text().unwrap_or_else(|| "ios serve".to_owned())));
     Ok(Exit::Ok)

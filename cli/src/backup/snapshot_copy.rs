@@ -20,8 +20,8 @@ pub struct SnapshotCopy {
     /// The timeout, which restarts whenever the copy makes progress.
     timeout: Span,
     snapshot: DurableSnapshot,
-    /// Number of blocks that have arrived, and the checksum over them.
-    next: u64,
+    received_blocks: u64,
+    /// The checksum over the received blocks.
     checksum: u64,
 }
 
@@ -38,7 +38,7 @@ impl SnapshotCopy {
         loop {
             match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above }))? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                    return Ok(Self { connection, timeout, snapshot: *snapshot, next: 0, checksum: 0 });
+                    return Ok(Self { connection, timeout, snapshot: *snapshot, received_blocks: 0, checksum: 0 });
                 }
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     connection.set_timeout(timeout)
@@ -46,7 +46,7 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(unexpected(&other)),
             }
-            wait_to_retry(&mut connection, "it takes no snapshot; perhaps it sends one to another member")?;
+            wait_to_retry(&mut connection, "its snapshot makes no progress; it may be sending one to a peer")?;
         }
     }
 
@@ -57,16 +57,21 @@ impl SnapshotCopy {
     /// The next block, or `None` after the last one. Only `None` confirms that the copy is complete.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         let seal = self.snapshot.seal;
-        if self.next == seal.blocks() {
+        if self.received_blocks == seal.blocks() {
             let is_intact = self.checksum == seal.checksum;
-            return if is_intact { Ok(None) } else { Err(io::Error::other("what it sent does not fit its checksum")) };
+            return if is_intact { Ok(None) } else { Err(io::Error::other("its snapshot has a wrong checksum")) };
         }
         self.connection.set_timeout(self.timeout);
         loop {
-            match self.connection.ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.next }))? {
-                ClientResponse::SnapshotBlock { payload, .. } if payload.len() == seal.bytes_of(self.next) => {
+            match self
+                .connection
+                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.received_blocks }))?
+            {
+                ClientResponse::SnapshotBlock { payload, .. }
+                    if payload.len() == seal.bytes_of(self.received_blocks) =>
+                {
                     self.checksum = checksum(self.checksum, &payload);
-                    self.next += 1;
+                    self.received_blocks += 1;
                     return Ok(Some(payload));
                 }
                 ClientResponse::Snapshot { .. } => {
@@ -75,7 +80,7 @@ impl SnapshotCopy {
                 ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
                 other => return Err(unexpected(&other)),
             }
-            wait_to_retry(&mut self.connection, "it sends too many other blocks")?;
+            wait_to_retry(&mut self.connection, "it is overloaded with other snapshot transfers")?;
         }
     }
 }
@@ -92,6 +97,6 @@ fn wait_to_retry(connection: &mut DirectConnection, why: &str) -> io::Result<()>
 fn unexpected(response: &ClientResponse) -> io::Error {
     match response {
         ClientResponse::Refused { refusal, .. } => io::Error::other(refusal.to_string()),
-        _ => io::Error::other("it did not answer the question"),
+        _ => io::Error::other("it sent an unexpected response"),
     }
 }

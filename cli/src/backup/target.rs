@@ -1,10 +1,10 @@
 //! The target of a backup: a stream, or a file that has a temporary name until it is complete.
 
-use super::file::{failed, is_in_series, read_head};
+use super::file::{io_error, is_in_series, read_head};
 use crate::{
     exit::{CommandError, Exit},
     output::{data, notice},
-    temporary::Temporary,
+    temporary::TemporaryPath,
 };
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
@@ -42,7 +42,7 @@ impl Target {
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match found {
             found if is_directory_name || found.as_ref().is_some_and(Metadata::is_dir) => {
-                invalid(format!("is a directory. Name a file in it, such as {}", path.join("ios.backup").display()))
+                invalid(format!("is a directory. Specify a file in it, such as {}", path.join("ios.backup").display()))
             }
             Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
@@ -71,7 +71,7 @@ impl Target {
 }
 
 fn terminal_error(path: &Path) -> CommandError {
-    let why = "is a terminal, and a backup is binary. Name a file, or redirect the output";
+    let why = "is a terminal, and a backup is binary. Specify a file, or redirect the output";
     CommandError::new(Exit::Usage, format!("{} {why}", path.display()))
 }
 
@@ -94,13 +94,13 @@ pub struct Writer {
     /// The target, for errors and for the final rename.
     path: PathBuf,
     /// The temporary name that the file has until it is complete. `None` for a stream.
-    unfinished: Option<Temporary>,
-    written: u64,
+    temporary_file: Option<TemporaryPath>,
+    written_bytes: u64,
 }
 
 impl Writer {
     pub fn open(target: &Target) -> Result<Self, CommandError> {
-        let (file, path, unfinished) = match target {
+        let (file, path, temporary_file) = match target {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
                 // The only way to tell whether a device is a terminal is to open it first.
@@ -115,23 +115,29 @@ impl Writer {
                 let mut name = path.clone().into_os_string();
                 name.push(format!(".{}.part", std::process::id()));
                 let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
-                let (unfinished, file) = Temporary::create(name.into(), create).map_err(failed("make", path))?;
+                let (temporary_file, file) =
+                    TemporaryPath::create(name.into(), create).map_err(io_error("make", path))?;
                 // On a file system without locks, `remove_abandoned` cannot lock the file either, and removes nothing.
                 if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
                     tracing::debug!(%error, "the unfinished backup is not locked");
                 }
-                (Ok(file), path.as_path(), Some(unfinished))
+                (Ok(file), path.as_path(), Some(temporary_file))
             }
         };
-        Ok(Self { file: file.map_err(failed("write", path))?, path: path.to_owned(), unfinished, written: 0 })
+        Ok(Self {
+            file: file.map_err(io_error("write", path))?,
+            path: path.to_owned(),
+            temporary_file,
+            written_bytes: 0,
+        })
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
-        self.file.write_all(bytes).map_err(failed("write", &self.path))?;
-        let before = self.written;
-        self.written += bytes.len() as u64;
-        if self.unfinished.is_some() && before / SYNC_INTERVAL_BYTES < self.written / SYNC_INTERVAL_BYTES {
-            self.file.sync_data().map_err(failed("write", &self.path))?;
+        self.file.write_all(bytes).map_err(io_error("write", &self.path))?;
+        let before = self.written_bytes;
+        self.written_bytes += bytes.len() as u64;
+        if self.temporary_file.is_some() && before / SYNC_INTERVAL_BYTES < self.written_bytes / SYNC_INTERVAL_BYTES {
+            self.file.sync_data().map_err(io_error("write", &self.path))?;
             // The file will not be read soon, so it should not occupy the page cache.
             #[cfg(target_os = "linux")]
             if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
@@ -145,14 +151,14 @@ impl Writer {
     pub fn finish(self) -> Result<u64, CommandError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
-            self.file.sync_all().map_err(failed("write", &self.path))?;
+            self.file.sync_all().map_err(io_error("write", &self.path))?;
         }
-        if let Some(unfinished) = &self.unfinished {
-            fs::rename(unfinished.path(), &self.path).map_err(failed("make", &self.path))?;
+        if let Some(temporary_file) = &self.temporary_file {
+            fs::rename(temporary_file.path(), &self.path).map_err(io_error("make", &self.path))?;
             let directory = directory_of(&self.path);
-            File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed("sync", directory))?;
+            File::open(directory).and_then(|directory| directory.sync_all()).map_err(io_error("sync", directory))?;
         }
-        Ok(self.written)
+        Ok(self.written_bytes)
     }
 }
 

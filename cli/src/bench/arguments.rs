@@ -1,6 +1,6 @@
 //! The commands of `ios bench` and their options.
 
-use crate::options::{count_of, seconds, size, span_or_zero};
+use crate::options::{seconds, size, span_or_zero, whole_units};
 use clap::{Args, Subcommand};
 use iosdb_core::Span;
 use iosdb_server::Persistence;
@@ -29,7 +29,7 @@ pub enum Bench {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Measure {
+pub struct ProbeOptions {
     /// Measure the disk of this directory, in a temporary directory that is removed afterwards
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data: PathBuf,
@@ -45,8 +45,8 @@ pub struct Measure {
 #[derive(Args, Clone, Debug)]
 pub struct BenchDisk {
     #[command(flatten)]
-    pub measure: Measure,
-    /// Make writes durable in this way: dsync, odsync, direct or none. Several are measured one after the other
+    pub probe: ProbeOptions,
+    /// Sync mode: dsync, odsync, direct or none. Several modes are measured one after the other
     #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "dsync", value_parser = persistence)]
     pub persistence: Vec<Persistence>,
 }
@@ -54,11 +54,11 @@ pub struct BenchDisk {
 #[derive(Args, Clone, Debug)]
 pub struct BenchPut {
     #[command(flatten)]
-    pub measure: Measure,
-    /// Make writes durable in this way, on the disk and in the members started for the measurement
+    pub probe: ProbeOptions,
+    /// Sync mode of the disk probe, and of the members that are started for the measurement
     #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = persistence)]
     pub persistence: Persistence,
-    /// Number of members to start for the measurement, unless --endpoints names a cluster
+    /// Number of members to start for the measurement, unless --endpoints specifies a cluster
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: u8,
 }
@@ -73,19 +73,19 @@ pub struct BenchRun {
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     #[arg(conflicts_with = "interval")]
     pub rate: Option<u64>,
-    /// Hold this many watches meanwhile, over 10 connections. Each is of a key of its own, which nobody writes
+    /// Keep this many watches open during the run, over 10 connections. Each has its own key, which is never written
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub watches: u32,
-    /// Let all watches watch one key, write that key this many times per second, and print how late the events arrive
+    /// Put all watches on one key, write that key this many times per second, and print the latency of the events
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     #[arg(requires = "watches")]
     pub watched_writes: Option<u64>,
-    /// Hold this many leases meanwhile, each with a key. They are refreshed every 3 s for half of the time, and then
-    /// all end within 6 s
+    /// Hold this many leases during the run, each with a key. They are refreshed every 3 s for the first half of the
+    /// run, and then all expire within 6 s
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub leases: u32,
     #[command(flatten)]
-    pub load: Load,
+    pub load: LoadOptions,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -100,12 +100,12 @@ pub struct BenchSweep {
     #[arg(long, value_name = "N", default_value_t = 51, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub clients_step: u32,
     #[command(flatten)]
-    pub load: Load,
+    pub load: LoadOptions,
 }
 
 // An omitted option takes its value from the workload file, or else has the default shown in its help text.
 #[derive(Args, Clone, Debug)]
-pub struct Load {
+pub struct LoadOptions {
     /// Workload file; its section config sets reads, interval, keys, keySize, valueSize and requests
     #[arg(long, value_name = "FILE")]
     pub workload: Option<PathBuf>,
@@ -122,7 +122,7 @@ pub struct Load {
     #[arg(long, value_name = "BYTES", value_parser = size::<0, 1_048_576>)]
     pub value_size: Option<u32>,
     /// Milliseconds that a client waits between an answer and its next request [default: 0]
-    #[arg(long, value_name = "MS", value_parser = |text: &str| count_of::<0, 3_600_000>(Span::millis(1), text))]
+    #[arg(long, value_name = "MS", value_parser = |text: &str| whole_units::<0, 3_600_000>(Span::millis(1), text))]
     pub interval: Option<u32>,
     /// Seconds to measure [default: 6, unless a number of requests is given]
     #[arg(long, value_name = "S", conflicts_with = "requests")]
@@ -140,7 +140,7 @@ pub struct Load {
     /// Append to latency.csv (a line per successful request) and results.csv (a line per run) in this directory
     #[arg(long, value_name = "DIR")]
     pub csv: Option<PathBuf>,
-    /// Number of members of the temporary cluster, which is started if no other cluster is named
+    /// Number of members of the temporary cluster, which is started if no other cluster is specified
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
     pub nodes: u8,
     /// Directory for the data of the temporary cluster; a subdirectory is created and removed

@@ -8,7 +8,7 @@ use iosdb_core::{
     LeaseId, Revision, Span, Time,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
 };
-use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, encode, encode_list};
+use iosdb_store::{Event, Keys, List, Operation, Put, PutLease, Watch, encode, encode_list};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -35,10 +35,10 @@ pub struct BackgroundLoad {
     pub watches: u32,
     /// If set, all watches watch one key, which is written this many times per second. Otherwise each watches its own
     /// key, which is never written.
-    pub watched_rate: Option<u64>,
+    pub watched_writes_per_second: Option<u64>,
     pub leases: u32,
     /// Leases are refreshed for this long after the start, and then left to expire.
-    pub refreshes_for: Span,
+    pub refresh_duration: Span,
 }
 
 /// The results of the background load.
@@ -48,7 +48,7 @@ pub struct BackgroundResult {
     /// The time from the answer to a write until the arrival of its watch event, in nanoseconds.
     pub event_latency: Histogram<u64>,
     /// The number of watch events that never arrived although their write was answered.
-    pub missing: u64,
+    pub missing_events: u64,
 }
 
 /// A handle to the thread that runs the background load.
@@ -75,7 +75,7 @@ impl BackgroundClient {
         match ready_receiver.recv() {
             Ok(()) => Ok(client),
             // The thread has ended with an error, which `stop` returns.
-            Err(_) => client.stop().and(Err(CommandError::new(Exit::Error, "no watches"))),
+            Err(_) => client.stop().and(Err(CommandError::new(Exit::Error, "the background load did not start"))),
         }
     }
 
@@ -89,21 +89,21 @@ impl BackgroundClient {
 
 /// A write of the watched key.
 struct Write {
-    answered: Time,
+    answered_at: Time,
     /// The number of watches that have reported this write.
-    reported: u32,
+    event_count: u32,
 }
 
 struct Worker {
     background: BackgroundLoad,
     driver: Driver,
-    begin: Time,
+    started_at: Time,
     /// Answered writes of the watched key, by revision.
     writes: BTreeMap<Revision, Write>,
     /// The number of events, by revision, that arrived before the answer to their write.
-    early: BTreeMap<Revision, u32>,
+    early_events: BTreeMap<Revision, u32>,
     /// Writes of the watched key that are still waiting for an answer.
-    writing: BTreeSet<OperationId>,
+    pending_writes: BTreeSet<OperationId>,
     event_latency: Histogram<u64>,
 }
 
@@ -117,40 +117,45 @@ fn lease(number: u32) -> LeaseId {
 
 impl Worker {
     fn new(background: BackgroundLoad, mut driver: Driver) -> Self {
-        let begin = driver.now();
-        let (writes, early, writing) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { background, driver, begin, writes, early, writing, event_latency: histogram() }
+        let started_at = driver.now();
+        let (writes, early_events, pending_writes) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self { background, driver, started_at, writes, early_events, pending_writes, event_latency: histogram() }
     }
 
     fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<BackgroundResult, CommandError> {
         self.open_watches()?;
         self.grant_leases()?;
-        self.begin = self.driver.now();
+        self.started_at = self.driver.now();
         // The send cannot fail, because `start` is waiting for it.
         let _ = ready.send(());
-        let (mut refresh_at, mut write_at) = (self.begin + REFRESH_INTERVAL, self.begin);
+        let (mut refresh_at, mut write_at) = (self.started_at + REFRESH_INTERVAL, self.started_at);
         while !stop.load(Ordering::Relaxed) {
             let now = self.driver.now();
             if now >= refresh_at {
                 refresh_at = now + REFRESH_INTERVAL;
                 self.refresh(now);
             }
-            while let Some(rate) = self.background.watched_rate
+            while let Some(rate) = self.background.watched_writes_per_second
                 && now >= write_at
             {
                 write_at = write_at + Span(1_000_000_000 / rate);
                 let operation = self.submit(&[Operation::put(&key("watched", 0), b"value")]);
-                self.writing.insert(operation);
+                self.pending_writes.insert(operation);
             }
-            let limit = if self.background.watched_rate.is_some() { write_at } else { refresh_at };
+            let limit = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
             self.turn(limit.min(now + Span::millis(100)))?;
         }
         let end = self.driver.now() + Span::secs(2);
-        while self.missing() > 0 && self.driver.now() < end {
+        while self.missing_events() > 0 && self.driver.now() < end {
             self.turn(end)?;
         }
         let BackgroundLoad { watches, leases, .. } = self.background;
-        Ok(BackgroundResult { watches, leases, missing: self.missing(), event_latency: self.event_latency })
+        Ok(BackgroundResult {
+            watches,
+            leases,
+            missing_events: self.missing_events(),
+            event_latency: self.event_latency,
+        })
     }
 
     fn submit(&mut self, operations: &[Operation<'_>]) -> OperationId {
@@ -163,18 +168,18 @@ impl Worker {
         self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
         for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {
-            if self.writing.remove(&operation)
+            if self.pending_writes.remove(&operation)
                 && let Outcome::Done { revision, .. } = outcome
             {
-                let reported = self.early.remove(&revision).unwrap_or(0);
-                (0..reported).for_each(|_| self.event_latency.saturating_record(0));
-                self.writes.insert(revision, Write { answered: at, reported });
+                let event_count = self.early_events.remove(&revision).unwrap_or(0);
+                (0..event_count).for_each(|_| self.event_latency.saturating_record(0));
+                self.writes.insert(revision, Write { answered_at: at, event_count });
             }
         }
         while let Some(event) = self.driver.next_watch_event() {
             match event {
                 WatchEvent::Events { watch, payload, .. } => {
-                    self.driver.consumed(watch, payload.len());
+                    self.driver.add_watch_credit(watch, payload.len());
                     List::<Event<'_>>::new(&payload).items().for_each(|event| self.record_event(event.revision, now));
                 }
                 WatchEvent::Ended { why, .. } => {
@@ -188,18 +193,18 @@ impl Worker {
     fn record_event(&mut self, revision: Revision, now: Time) {
         match self.writes.get_mut(&revision) {
             Some(write) => {
-                write.reported += 1;
-                self.event_latency.saturating_record(now.since(write.answered).0);
+                write.event_count += 1;
+                self.event_latency.saturating_record(now.since(write.answered_at).0);
             }
-            None => *self.early.entry(revision).or_default() += 1,
+            None => *self.early_events.entry(revision).or_default() += 1,
         }
     }
 
     /// The number of watch events that have not arrived yet for answered writes.
-    fn missing(&self) -> u64 {
+    fn missing_events(&self) -> u64 {
         self.writes
             .values()
-            .map(|write| u64::from(self.background.watches - write.reported.min(self.background.watches)))
+            .map(|write| u64::from(self.background.watches - write.event_count.min(self.background.watches)))
             .sum()
     }
 
@@ -207,7 +212,7 @@ impl Worker {
         // The watches start after the revision of this write.
         let revision = self.execute(1, |_| vec![Operation::put(b"bench-watched/begin", b"")])?;
         for number in 0..self.background.watches {
-            let key = key("watched", if self.background.watched_rate.is_some() { 0 } else { number });
+            let key = key("watched", if self.background.watched_writes_per_second.is_some() { 0 } else { number });
             self.driver.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
         }
         let mut open = 0;
@@ -226,14 +231,14 @@ impl Worker {
         self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
         let keys: Vec<Vec<u8>> = (0..leases).map(|number| key("leased", number)).collect();
         self.execute(leases, |number| {
-            let (key, lease) = (&keys[number as usize], Attach::To(lease(number)));
+            let (key, lease) = (&keys[number as usize], PutLease::To(lease(number)));
             vec![Operation::Put(Put { key, value: Some(b""), lease, previous: false })]
         })?;
         Ok(())
     }
 
     fn refresh(&mut self, now: Time) {
-        if now.since(self.begin) >= self.background.refreshes_for {
+        if now.since(self.started_at) >= self.background.refresh_duration {
             return;
         }
         let leases: Vec<LeaseId> = (0..self.background.leases).map(lease).collect();

@@ -27,7 +27,7 @@ const TICK: Span = Span::millis(10);
 pub struct Servers {
     pub pids: BTreeSet<u32>,
     /// The number of members whose processes were found.
-    pub found: usize,
+    pub found_members: usize,
     /// The number of members of the cluster.
     pub members: usize,
 }
@@ -66,18 +66,19 @@ impl Servers {
         };
         let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
         let holders = holders(&sockets.concat().into_iter().collect());
-        let found = sockets.iter().filter(|sockets| sockets.iter().any(|socket| holders.contains_key(socket))).count();
-        Self { pids: holders.into_values().collect(), found, members: addresses.len() }
+        let found_members =
+            sockets.iter().filter(|sockets| sockets.iter().any(|socket| holders.contains_key(socket))).count();
+        Self { pids: holders.into_values().collect(), found_members, members: addresses.len() }
     }
 
     pub fn of(cluster: &LocalCluster) -> Self {
         let pids = cluster.members().iter().filter_map(MemberProcess::pid);
         let pids: BTreeSet<u32> = pids.map(|pid| pid.as_raw_pid().unsigned_abs()).collect();
-        Self { found: pids.len(), members: cluster.members().len(), pids }
+        Self { found_members: pids.len(), members: cluster.members().len(), pids }
     }
 
     /// Reads the processor time used so far.
-    pub fn used(&self) -> CpuTime {
+    pub fn cpu_time(&self) -> CpuTime {
         let client = thread_processor_time();
         // If a process has ended, the sum would be incomplete, so none is reported.
         let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
@@ -86,7 +87,6 @@ impl Servers {
     }
 }
 
-/// Resolves an endpoint.
 fn resolve(endpoint: &str) -> Option<SocketAddr> {
     Address::from(endpoint).find(Duration::from_nanos(QUERY_TIMEOUT.0)).ok()?.into_iter().next()
 }
@@ -180,8 +180,8 @@ mod tests {
     fn a_listening_process_is_found() {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let Servers { pids, found, members } = Servers::find(&[address.to_string()]);
+        let Servers { pids, found_members, members } = Servers::find(&[address.to_string()]);
         let expected = BTreeSet::from_iter(cfg!(target_os = "linux").then(std::process::id));
-        assert_eq!((found, members, pids), (expected.len(), 1, expected));
+        assert_eq!((found_members, members, pids), (expected.len(), 1, expected));
     }
 }

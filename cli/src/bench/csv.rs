@@ -40,11 +40,11 @@ impl CsvFiles {
         &mut self,
         start_unix_ns: u64,
         number: u64,
-        took: Span,
+        latency: Span,
         tries: u32,
-        read: bool,
+        is_read: bool,
     ) -> io::Result<()> {
-        writeln!(self.latency, "{start_unix_ns},{number},{},{tries},{read}", took.0)
+        writeln!(self.latency, "{start_unix_ns},{number},{},{tries},{is_read}", latency.0)
     }
 
     /// Appends a run to `results.csv`.

@@ -76,7 +76,7 @@ pub fn run(
     let mut generator = Generator::new(plan, driver, requests, servers, csv_files);
     generator.run(on_progress)?;
     close_sessions(generator.driver);
-    Ok(generator.measured)
+    Ok(generator.measurement)
 }
 
 /// Opens all sessions, and writes every key if the workload has reads.
@@ -163,10 +163,10 @@ struct Generator<'a> {
     pending: PendingRequests,
     phase: Phase,
     /// The offset from the driver's clock to Unix time, in nanoseconds.
-    unix_offset: u64,
+    unix_offset_ns: u64,
     /// The number of sent requests that were due in the measurement window.
-    due: u64,
-    measured: Measurement,
+    sent_in_window: u64,
+    measurement: Measurement,
 }
 
 #[derive(Clone, Copy)]
@@ -176,7 +176,7 @@ enum Phase {
     },
     Measuring {
         since: Time,
-        used: CpuTime,
+        cpu_time: CpuTime,
     },
     /// Waits for requests in flight; sends no new ones.
     Draining {
@@ -202,9 +202,9 @@ impl<'a> Generator<'a> {
             schedule: Schedule::new(plan, begin),
             pending: PendingRequests::default(),
             phase: Phase::WarmUp { until: begin + plan.warm_up },
-            unix_offset: unix_ns().wrapping_sub(begin.0),
-            due: 0,
-            measured: Measurement::new(plan.clients),
+            unix_offset_ns: unix_ns().wrapping_sub(begin.0),
+            sent_in_window: 0,
+            measurement: Measurement::new(plan.clients),
         }
     }
 
@@ -238,7 +238,7 @@ impl<'a> Generator<'a> {
     fn next_due(&self) -> Option<Time> {
         let all_sent = match (self.phase, self.plan.workload.length) {
             (Phase::Draining { .. }, _) => true,
-            (Phase::Measuring { .. }, Length::Requests(requests)) => self.due >= requests,
+            (Phase::Measuring { .. }, Length::Requests(requests)) => self.sent_in_window >= requests,
             _ => false,
         };
         if all_sent { None } else { self.schedule.next_due() }
@@ -256,45 +256,45 @@ impl<'a> Generator<'a> {
         match (self.phase, self.plan.workload.length) {
             (Phase::WarmUp { until }, _) if now >= until => {
                 self.schedule.skip_before(until);
-                self.phase = Phase::Measuring { since: until, used: self.servers.used() };
+                self.phase = Phase::Measuring { since: until, cpu_time: self.servers.cpu_time() };
             }
-            (Phase::Measuring { since, used }, Length::Time(length)) if now >= since + length => {
-                self.end_window(since, since + length, used);
+            (Phase::Measuring { since, cpu_time }, Length::Time(length)) if now >= since + length => {
+                self.end_window(since, since + length, cpu_time);
             }
-            (Phase::Measuring { since, used }, Length::Requests(requests))
-                if self.due >= requests && self.pending.in_flight == 0 =>
+            (Phase::Measuring { since, cpu_time }, Length::Requests(requests))
+                if self.sent_in_window >= requests && self.pending.in_flight == 0 =>
             {
-                self.end_window(since, now, used);
+                self.end_window(since, now, cpu_time);
             }
             _ => {}
         }
     }
 
-    fn end_window(&mut self, since: Time, until: Time, used: CpuTime) {
-        self.measured.window = until.since(since);
-        self.measured.used = self.servers.used().since(used);
-        self.measured.behind = self.schedule.behind(until);
+    fn end_window(&mut self, since: Time, until: Time, cpu_time: CpuTime) {
+        self.measurement.window = until.since(since);
+        self.measurement.cpu_time = self.servers.cpu_time().since(cpu_time);
+        self.measurement.unsent_requests = self.schedule.unsent_requests(until);
         self.phase = Phase::Draining { until };
     }
 
     fn send_request(&mut self, due: Time, now: Time) {
-        self.schedule.begin();
-        let (read, request) = self.requests.next_request();
-        let execution_mode = if read { ExecutionMode::Read(self.plan.read) } else { ExecutionMode::Write };
+        self.schedule.record_send();
+        let (is_read, request) = self.requests.next_request();
+        let execution_mode = if is_read { ExecutionMode::Read(self.plan.read) } else { ExecutionMode::Write };
         let operation = self.driver.submit(execution_mode, request, now + self.plan.timeout);
         let number = match self.phase {
             Phase::Measuring { since, .. } if due >= since => {
-                self.due += 1;
-                Some(self.due)
+                self.sent_in_window += 1;
+                Some(self.sent_in_window)
             }
             _ => None,
         };
-        self.pending.begin(operation, PendingRequest { due, read, number });
+        self.pending.begin(operation, PendingRequest { due, is_read, number });
     }
 
     fn handle_completion(&mut self, completion: Completion) -> Result<(), CommandError> {
         let Some(request) = self.pending.end(completion.operation) else { return Ok(()) };
-        self.schedule.end(completion.at);
+        self.schedule.record_completion(completion.at);
         let is_in_window = match self.phase {
             Phase::WarmUp { .. } => return Ok(()),
             Phase::Measuring { since, .. } => match self.plan.workload.length {
@@ -305,15 +305,15 @@ impl<'a> Generator<'a> {
         };
         let succeeded = matches!(completion.outcome, Outcome::Done { .. });
         if succeeded && is_in_window {
-            self.measured.done_in_window += 1;
-            self.measured.bytes_in_window += (self.plan.workload.key_size + self.plan.workload.value_size) as u64;
+            self.measurement.done_in_window += 1;
+            self.measurement.bytes_in_window += (self.plan.workload.key_size + self.plan.workload.value_size) as u64;
         }
         let Some(number) = request.number else { return Ok(()) };
-        let took = completion.at.since(request.due);
-        self.measured.record(request.read, took, &completion);
+        let latency = completion.at.since(request.due);
+        self.measurement.record(request.is_read, latency, &completion);
         if let Some(csv_files) = self.csv_files.as_mut().filter(|_| succeeded) {
-            let start = request.due.0.wrapping_add(self.unix_offset);
-            let written = csv_files.append_request(start, number, took, completion.tries, request.read);
+            let start = request.due.0.wrapping_add(self.unix_offset_ns);
+            let written = csv_files.append_request(start, number, latency, completion.attempts, request.is_read);
             written.map_err(|error| CommandError::system("write latency.csv", error))?;
         }
         Ok(())
@@ -323,7 +323,7 @@ impl<'a> Generator<'a> {
         match (self.phase, self.plan.workload.length) {
             (Phase::WarmUp { .. }, _) => (0, 0),
             (Phase::Measuring { since, .. }, Length::Time(length)) => (now.since(since).0, length.0),
-            (Phase::Measuring { .. }, Length::Requests(requests)) => (self.measured.finished(), requests),
+            (Phase::Measuring { .. }, Length::Requests(requests)) => (self.measurement.finished(), requests),
             (Phase::Draining { .. }, _) => (1, 1),
         }
     }
@@ -332,16 +332,16 @@ impl<'a> Generator<'a> {
 #[derive(Clone, Copy)]
 struct PendingRequest {
     due: Time,
-    read: bool,
+    is_read: bool,
     /// The request's number among the measured requests, from 1. `None` during the warm-up.
     number: Option<u64>,
 }
 
-/// The requests in flight, in a queue that starts at operation `first`. Operations have consecutive numbers and finish
-/// in roughly that order, so the queue stays short.
+/// The requests in flight, in a queue that starts at operation `first_operation`. Operations have consecutive numbers
+/// and finish in roughly that order, so the queue stays short.
 #[derive(Default)]
 struct PendingRequests {
-    first: u64,
+    first_operation: u64,
     requests: VecDeque<Option<PendingRequest>>,
     in_flight: usize,
 }
@@ -349,20 +349,23 @@ struct PendingRequests {
 impl PendingRequests {
     fn begin(&mut self, operation: OperationId, request: PendingRequest) {
         if self.requests.is_empty() {
-            self.first = operation.0;
+            self.first_operation = operation.0;
         }
-        assert!(operation.0 == self.first + self.requests.len() as u64, "operations are numbered without a gap");
+        assert!(
+            operation.0 == self.first_operation + self.requests.len() as u64,
+            "operations are numbered without a gap"
+        );
         self.requests.push_back(Some(request));
         self.in_flight += 1;
     }
 
     fn end(&mut self, operation: OperationId) -> Option<PendingRequest> {
-        let offset = operation.0.checked_sub(self.first)?;
+        let offset = operation.0.checked_sub(self.first_operation)?;
         let request = self.requests.get_mut(offset as usize)?.take()?;
         self.in_flight -= 1;
         while let Some(None) = self.requests.front() {
             self.requests.pop_front();
-            self.first += 1;
+            self.first_operation += 1;
         }
         Some(request)
     }
@@ -379,7 +382,7 @@ mod tests {
     #[test]
     fn pending_requests_may_end_in_any_order() {
         let mut pending = PendingRequests::default();
-        let request = |due| PendingRequest { due: Time(due), read: false, number: None };
+        let request = |due| PendingRequest { due: Time(due), is_read: false, number: None };
         (7..10).for_each(|number| pending.begin(OperationId(number), request(number)));
         assert!(pending.end(OperationId(3)).is_none());
         for number in [8, 7, 9] {

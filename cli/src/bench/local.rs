@@ -1,6 +1,6 @@
 //! A temporary cluster, for benchmarks whose command line specifies no cluster.
 
-use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::Temporary};
+use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::TemporaryPath};
 use iosdb_core::Span;
 use iosdb_harness::{Addresses, LocalCluster};
 use iosdb_server::Persistence;
@@ -9,14 +9,14 @@ use std::{fs, path::Path};
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
 
 /// A temporary directory, removed when this value is dropped or a signal ends the process.
-pub struct TempDir(Temporary);
+pub struct TempDir(TemporaryPath);
 
 impl TempDir {
     /// Creates a new directory in `parent`.
     pub fn create(parent: &Path) -> Result<Self, CommandError> {
         let path = temp_dir::create(parent, "ios-bench")?;
         let log = path.join("log");
-        let result = Temporary::create(path, |_| fs::create_dir(&log));
+        let result = TemporaryPath::create(path, |_| fs::create_dir(&log));
         let (directory, ()) =
             result.map_err(|error| CommandError::system(&format!("make {}", log.display()), error))?;
         Ok(Self(directory))

@@ -23,24 +23,24 @@ pub struct Measurement {
     /// Requests due in the window whose outcome is unknown.
     pub unknown: Failures,
     /// Requests due in the window that were never sent, because all clients were busy.
-    pub behind: u64,
+    pub unsent_requests: u64,
     /// Requests due in the window that were sent more than once.
-    pub sent_again: u64,
+    pub retried_requests: u64,
     /// Processor time used in the window.
-    pub used: CpuTime,
+    pub cpu_time: CpuTime,
 }
 
 /// The number of requests that failed in one way, and the latest reason.
 #[derive(Default)]
 pub struct Failures {
     pub count: u64,
-    pub last: Option<String>,
+    pub last_reason: Option<String>,
 }
 
 impl Failures {
     fn add(&mut self, why: impl ToString) {
         self.count += 1;
-        self.last = Some(why.to_string());
+        self.last_reason = Some(why.to_string());
     }
 }
 
@@ -55,19 +55,19 @@ impl Measurement {
             bytes_in_window: 0,
             not_done: Failures::default(),
             unknown: Failures::default(),
-            behind: 0,
-            sent_again: 0,
-            used: CpuTime::default(),
+            unsent_requests: 0,
+            retried_requests: 0,
+            cpu_time: CpuTime::default(),
         }
     }
 
-    /// Records a finished request that was due in the window. `took` is the time since it was due.
-    pub fn record(&mut self, read: bool, took: Span, completion: &Completion) {
-        self.sent_again += u64::from(completion.tries > 1);
+    /// Records a finished request that was due in the window. `latency` is the time since it was due.
+    pub fn record(&mut self, is_read: bool, latency: Span, completion: &Completion) {
+        self.retried_requests += u64::from(completion.attempts > 1);
         match &completion.outcome {
             Outcome::Done { .. } => {
-                let latencies = if read { &mut self.gets } else { &mut self.puts };
-                latencies.saturating_record(took.0);
+                let latencies = if is_read { &mut self.gets } else { &mut self.puts };
+                latencies.saturating_record(latency.0);
             }
             Outcome::NotDone { why } => self.not_done.add(why),
             Outcome::Unknown { why } => self.unknown.add(why),
@@ -85,7 +85,7 @@ impl Measurement {
     }
 
     /// Latencies of writes and reads together.
-    pub fn all(&self) -> Histogram<u64> {
+    pub fn all_latencies(&self) -> Histogram<u64> {
         let mut all = self.puts.clone();
         all.add(&self.gets).expect("both have the same bounds");
         all
@@ -102,9 +102,9 @@ impl Measurement {
     }
 
     /// Microseconds of processor time per successful request: of the load generator, and of the servers if known.
-    pub fn processor_us(&self) -> (f64, Option<f64>) {
-        let per_request = |used: Span| used.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
-        (per_request(self.used.client), self.used.servers.map(per_request))
+    pub fn cpu_us_per_request(&self) -> (f64, Option<f64>) {
+        let per_request = |cpu_time: Span| cpu_time.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
+        (per_request(self.cpu_time.client), self.cpu_time.servers.map(per_request))
     }
 
     fn seconds(&self) -> f64 {

@@ -30,7 +30,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
 };
-use arguments::{BenchRun, BenchSweep, Load};
+use arguments::{BenchRun, BenchSweep, LoadOptions};
 use background::BackgroundLoad;
 use cpu::Servers;
 use csv::CsvFiles;
@@ -51,7 +51,7 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
         let message = "with --rate, requests follow a fixed schedule: the interval of the workload must be 0";
         return Err(CommandError::new(Exit::Usage, message));
     }
-    on_cluster(global, &bench.load, |target| {
+    with_cluster(global, &bench.load, |target| {
         let servers = &target.servers;
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
         let plan = plan(global, &bench.load, &workload, target, bench.clients, bench.rate);
@@ -69,13 +69,13 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
 /// The watches and leases that the command line asks for, if any.
 fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLoad> {
     let window = if let Length::Time(window) = workload.length { window } else { Span::ZERO };
-    let refreshes_for = bench.load.warm_up + Span(window.0 / 2);
+    let refresh_duration = bench.load.warm_up + Span(window.0 / 2);
     let (watches, leases) = (bench.watches, bench.leases);
     (watches + leases > 0).then_some(BackgroundLoad {
         watches,
-        watched_rate: bench.watched_writes,
+        watched_writes_per_second: bench.watched_writes,
         leases,
-        refreshes_for,
+        refresh_duration,
     })
 }
 
@@ -86,7 +86,7 @@ pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, CommandError> 
         let message = format!("--clients-min {} is above --clients-max {}", bench.clients_min, bench.clients_max);
         return Err(CommandError::new(Exit::Usage, message));
     }
-    on_cluster(global, &bench.load, |target| {
+    with_cluster(global, &bench.load, |target| {
         let servers = &target.servers;
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
         let mut runs = Vec::new();
@@ -107,15 +107,15 @@ struct Target {
 }
 
 /// Runs `measure` on the cluster that the command line specifies, or else on a temporary one.
-fn on_cluster(
+fn with_cluster(
     global: &Global,
-    load: &Load,
+    load: &LoadOptions,
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
     let client = client_options(global);
     if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;
-        let cluster = local::start(&Addresses::free(load.nodes)?, Persistence::default(), &directory)?;
+        let cluster = local::start(&Addresses::with_free_ports(load.nodes)?, Persistence::default(), &directory)?;
         let outcome = measure(&Target { endpoints: cluster.endpoints(), servers: Servers::of(&cluster), client });
         cluster.stop()?;
         return outcome;
@@ -126,7 +126,14 @@ fn on_cluster(
     measure(&Target { endpoints, servers, client })
 }
 
-fn plan(global: &Global, load: &Load, workload: &Workload, target: &Target, clients: u32, rate: Option<u64>) -> Plan {
+fn plan(
+    global: &Global,
+    load: &LoadOptions,
+    workload: &Workload,
+    target: &Target,
+    clients: u32,
+    rate: Option<u64>,
+) -> Plan {
     Plan {
         clients,
         connections: load.connections,
@@ -147,16 +154,16 @@ fn run_once(
     mut csv_files: Option<&mut CsvFiles>,
 ) -> Result<(Plan, Measurement), CommandError> {
     let bar = progress_bar(plan.clients);
-    let measured = load::run(&plan, servers, csv_files.as_deref_mut(), &mut |done, total| {
+    let measurement = load::run(&plan, servers, csv_files.as_deref_mut(), &mut |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     });
     bar.finish_and_clear();
-    let measured = measured?;
+    let measurement = measurement?;
     if let Some(csv_files) = csv_files {
-        csv_files.append_run(plan.clients, measured.window, measured.per_second(), measured.kbps())?;
+        csv_files.append_run(plan.clients, measurement.window, measurement.per_second(), measurement.kbps())?;
     }
-    Ok((plan, measured))
+    Ok((plan, measurement))
 }
 
 /// The bar is shown on a terminal only. It has no colours, so no option is needed to turn them off.
@@ -169,7 +176,7 @@ fn progress_bar(clients: u32) -> ProgressBar {
 
 /// Fails if a run had no successful request, because such a run has measured nothing.
 fn ensure_measured(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
-    match runs.iter().find(|(_, measured)| measured.done() == 0) {
+    match runs.iter().find(|(_, measurement)| measurement.done() == 0) {
         Some((plan, _)) => {
             Err(CommandError::new(Exit::Error, format!("no request succeeded with {} clients", plan.clients)))
         }

@@ -3,7 +3,7 @@
 use super::{
     arguments::{BenchDisk, BenchPut},
     local::{self, TempDir},
-    report::{histogram, times},
+    report::{histogram, print_latencies},
 };
 use crate::{
     connection::Connection,
@@ -28,26 +28,26 @@ const WARM_UP_PUTS: u64 = 100;
 /// `ios bench disk`: measures synced writes in each chosen mode. The modes are interleaved, so that other load on the
 /// disk affects all of them alike.
 pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, CommandError> {
-    let directory = TempDir::create(&bench.measure.data)?;
+    let directory = TempDir::create(&bench.probe.data)?;
     let probes = bench.persistence.iter().zip(0..);
     let probes =
-        probes.map(|(persistence, file)| DiskProbe::new(directory.path(), *persistence, file, bench.measure.size));
+        probes.map(|(persistence, file)| DiskProbe::new(directory.path(), *persistence, file, bench.probe.size));
     let mut probes: Vec<DiskProbe> = probes.collect::<Result<_, _>>()?;
-    for _ in 0..bench.measure.count {
+    for _ in 0..bench.probe.count {
         probes.iter_mut().try_for_each(DiskProbe::write_once)?;
     }
-    let rows: Vec<_> = probes.iter().map(|probe| (probe.name(), &probe.times)).collect();
-    times(global, &rows)?;
+    let rows: Vec<_> = probes.iter().map(|probe| (probe.name(), &probe.latencies)).collect();
+    print_latencies(global, &rows)?;
     Ok(Exit::Ok)
 }
 
 /// `ios bench put`: measures single puts, and after each put one synced write of the same size.
 pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
-    let directory = TempDir::create(&bench.measure.data)?;
-    let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.measure.size)?;
+    let directory = TempDir::create(&bench.probe.data)?;
+    let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.probe.size)?;
     let mut global = global.clone();
     let cluster = if local::is_needed(&global) {
-        let cluster = local::start(&Addresses::free(bench.nodes)?, bench.persistence, &directory)?;
+        let cluster = local::start(&Addresses::with_free_ports(bench.nodes)?, bench.persistence, &directory)?;
         global.endpoints = cluster.endpoints();
         Some(cluster)
     } else {
@@ -56,8 +56,8 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let mut connection = Connection::open(&global)?;
     let mut clock = Clock::default();
     let mut puts = histogram();
-    let value = vec![b'x'; bench.measure.size as usize];
-    for round in 0..bench.measure.count + WARM_UP_PUTS {
+    let value = vec![b'x'; bench.probe.size as usize];
+    for round in 0..bench.probe.count + WARM_UP_PUTS {
         let key = format!("bench/{}", round % SLOTS);
         let request = encode(&[Operation::put(key.as_bytes(), &value)]);
         let request = request.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
@@ -73,7 +73,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     if let Some(cluster) = cluster {
         cluster.stop()?;
     }
-    times(&global, &[("put", &puts), (probe.name(), &probe.times)])?;
+    print_latencies(&global, &[("put", &puts), (probe.name(), &probe.latencies)])?;
     Ok(Exit::Ok)
 }
 
@@ -81,23 +81,24 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
 struct DiskProbe {
     files: Files,
     file: FileId,
-    wanted: Persistence,
+    requested_mode: Persistence,
     clock: Clock,
-    times: Histogram<u64>,
+    latencies: Histogram<u64>,
     bytes: Bytes,
-    written: u64,
+    write_count: u64,
 }
 
 impl DiskProbe {
-    fn new(root: &Path, wanted: Persistence, file: u64, size: u32) -> Result<Self, CommandError> {
+    fn new(root: &Path, requested_mode: Persistence, file: u64, size: u32) -> Result<Self, CommandError> {
         let mut probe = Self {
-            files: Files::new(root, wanted).map_err(|error| CommandError::system("open the directory", error))?,
+            files: Files::new(root, requested_mode)
+                .map_err(|error| CommandError::system("open the directory", error))?,
             file: FileId::Segment(file),
-            wanted,
+            requested_mode,
             clock: Clock::default(),
-            times: histogram(),
+            latencies: histogram(),
             bytes: Bytes::from(vec![0x5a; size as usize]),
-            written: 0,
+            write_count: 0,
         };
         let size = SLOTS * u64::from(size);
         probe.perform(&DiskAction::Create { file: probe.file, size, head: Bytes::new() })?;
@@ -107,7 +108,7 @@ impl DiskProbe {
     /// The mode that was actually used: the system may have refused the chosen one.
     fn name(&self) -> &'static str {
         match self.files.persistence() {
-            Persistence::Dsync if self.wanted == Persistence::Direct => "write+fdatasync (O_DIRECT refused)",
+            Persistence::Dsync if self.requested_mode == Persistence::Direct => "write+fdatasync (O_DIRECT refused)",
             Persistence::Dsync => "write+fdatasync",
             Persistence::Odsync => "write, O_DSYNC",
             Persistence::Direct => "write, O_DIRECT+fdatasync",
@@ -116,12 +117,12 @@ impl DiskProbe {
     }
 
     fn write_once(&mut self) -> Result<(), CommandError> {
-        let offset = self.written % SLOTS * self.bytes.len() as u64;
-        self.written += 1;
+        let offset = self.write_count % SLOTS * self.bytes.len() as u64;
+        self.write_count += 1;
         let write = DiskAction::Write { file: self.file, writes: vec![(offset, self.bytes.clone())] };
         let started = self.clock.now();
         self.perform(&write)?;
-        self.times.saturating_record(self.clock.now().since(started).0);
+        self.latencies.saturating_record(self.clock.now().since(started).0);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ pub fn histogram() -> Histogram<u64> {
 }
 
 /// Prints one row per histogram.
-pub fn times(global: &Global, rows: &[(&str, &Histogram<u64>)]) -> Result<(), CommandError> {
+pub fn print_latencies(global: &Global, rows: &[(&str, &Histogram<u64>)]) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
         return line(Value::from_iter(rows.iter().map(|(name, times)| times_json(name, times))));
     }
@@ -30,22 +30,22 @@ pub fn run(
     global: &Global,
     plan: &Plan,
     servers: &Servers,
-    measured: &Measurement,
+    measurement: &Measurement,
     background: Option<&BackgroundResult>,
 ) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
-        let mut run = run_json(plan, servers, measured);
-        if let Some(BackgroundResult { watches, leases, event_latency, missing }) = background {
+        let mut run = run_json(plan, servers, measurement);
+        if let Some(BackgroundResult { watches, leases, event_latency, missing_events }) = background {
             run["beside"] = json!({
                 "watches": watches,
                 "leases": leases,
-                "events_missing": missing,
+                "events_missing": missing_events,
                 "events_after_answer": times_json("event", event_latency),
             });
         }
         return line(run);
     }
-    let mut rows = vec![("put", &measured.puts), ("get", &measured.gets)];
+    let mut rows = vec![("put", &measurement.puts), ("get", &measurement.gets)];
     rows.extend(background.map(|background| ("event after the answer", &background.event_latency)));
     rows.retain(|(_, times)| !times.is_empty());
     let mut text = times_table(&rows);
@@ -55,65 +55,65 @@ pub fn run(
     };
     add_line(format!(
         "{:.0} requests per second, {:.0} kbit/s of keys and values, in {:.3} s",
-        measured.per_second(),
-        measured.kbps(),
-        measured.window.0 as f64 / 1e9
+        measurement.per_second(),
+        measurement.kbps(),
+        measurement.window.0 as f64 / 1e9
     ));
-    let (not_done, unknown) = (&measured.not_done, &measured.unknown);
-    add_line(format!("done {}, not done {}, unknown {}", measured.done(), not_done.count, unknown.count));
+    let (not_done, unknown) = (&measurement.not_done, &measurement.unknown);
+    add_line(format!("done {}, not done {}, unknown {}", measurement.done(), not_done.count, unknown.count));
     for (outcome, failures) in [("not done", not_done), ("unknown", unknown)] {
-        if let Some(why) = &failures.last {
+        if let Some(why) = &failures.last_reason {
             add_line(format!("latest reason for \"{outcome}\": {why}"));
         }
     }
-    if measured.sent_again > 0 {
-        add_line(format!("sent more than once: {}", measured.sent_again));
+    if measurement.retried_requests > 0 {
+        add_line(format!("sent more than once: {}", measurement.retried_requests));
     }
-    if measured.behind > 0 {
+    if measurement.unsent_requests > 0 {
         add_line(format!(
             "due but never sent, because all {} clients were busy: {}; use more --clients",
-            measured.clients, measured.behind
+            measurement.clients, measurement.unsent_requests
         ));
     }
-    if let Some(BackgroundResult { watches, leases, missing, .. }) = background {
+    if let Some(BackgroundResult { watches, leases, missing_events, .. }) = background {
         add_line(format!(
-            "meanwhile there were {watches} watches and {leases} leases; events that did not arrive: {missing}"
+            "background load: {watches} watches and {leases} leases; events that did not arrive: {missing_events}"
         ));
     }
-    add_line(format!("processor time per request: {}", describe_cpu_time(servers, measured)));
+    add_line(format!("processor time per request: {}", describe_cpu_time(servers, measurement)));
     data(text.as_bytes())
 }
 
 /// Prints the result of `ios bench sweep`: one row per run.
 pub fn sweep(global: &Global, servers: &Servers, runs: &[(Plan, Measurement)]) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
-        return line(Value::from_iter(runs.iter().map(|(plan, measured)| run_json(plan, servers, measured))));
+        return line(Value::from_iter(runs.iter().map(|(plan, measurement)| run_json(plan, servers, measurement))));
     }
     let mut heading = vec!["CLIENTS", "DONE/s", "kbit/s"];
     let quantiles = QUANTILES.map(|(name, _)| format!("{name} us"));
     heading.extend(quantiles.iter().map(String::as_str));
     heading.extend(["NOT DONE", "UNKNOWN", "SERVERS us", "CLIENT us"]);
-    let rows: Vec<Vec<String>> = runs.iter().map(|(_, measured)| sweep_row(measured)).collect();
+    let rows: Vec<Vec<String>> = runs.iter().map(|(_, measurement)| sweep_row(measurement)).collect();
     data(columns(&heading, &rows).as_bytes())
 }
 
-fn sweep_row(measured: &Measurement) -> Vec<String> {
-    let all = measured.all();
-    let (client, servers) = measured.processor_us();
-    let mut row = vec![measured.clients.to_string()];
-    row.extend([measured.per_second(), measured.kbps()].map(|number| format!("{number:.0}")));
+fn sweep_row(measurement: &Measurement) -> Vec<String> {
+    let all = measurement.all_latencies();
+    let (client, servers) = measurement.cpu_us_per_request();
+    let mut row = vec![measurement.clients.to_string()];
+    row.extend([measurement.per_second(), measurement.kbps()].map(|number| format!("{number:.0}")));
     row.extend(QUANTILES.map(|(_, quantile)| (all.value_at_quantile(quantile) / 1000).to_string()));
-    row.extend([measured.not_done.count, measured.unknown.count].map(|count| count.to_string()));
+    row.extend([measurement.not_done.count, measurement.unknown.count].map(|count| count.to_string()));
     row.push(servers.map_or_else(|| "not known".to_owned(), |us| format!("{us:.1}")));
     row.push(format!("{client:.1}"));
     row
 }
 
 /// The processor time per request. The servers' time is known only if they run on this machine.
-fn describe_cpu_time(servers: &Servers, measured: &Measurement) -> String {
-    let (client, servers_us) = measured.processor_us();
-    let Servers { found, members, .. } = servers;
-    let describe = |us| format!("{us:.1} us ({found} of {members} members are on this machine)");
+fn describe_cpu_time(servers: &Servers, measurement: &Measurement) -> String {
+    let (client, servers_us) = measurement.cpu_us_per_request();
+    let Servers { found_members, members, .. } = servers;
+    let describe = |us| format!("{us:.1} us ({found_members} of {members} members are on this machine)");
     let servers_text = servers_us.map_or("not known".to_owned(), describe);
     format!("servers {servers_text}, load generator {client:.1} us")
 }
@@ -142,28 +142,28 @@ pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
     row
 }
 
-fn run_json(plan: &Plan, servers: &Servers, measured: &Measurement) -> Value {
+fn run_json(plan: &Plan, servers: &Servers, measurement: &Measurement) -> Value {
     let (sessions, connections) = plan.sessions();
-    let (client_us, servers_us) = measured.processor_us();
-    let coverage = json!({"found": servers.found, "members": servers.members});
+    let (client_us, servers_us) = measurement.cpu_us_per_request();
+    let coverage = json!({"found": servers.found_members, "members": servers.members});
     json!({
-        "clients": measured.clients,
+        "clients": measurement.clients,
         "sessions": sessions,
         "connections": connections,
         "reads_percent": plan.workload.reads,
         "rate": plan.rate,
-        "window_ns": measured.window.0,
-        "done": measured.done(),
-        "not_done": measured.not_done.count,
-        "not_done_last": measured.not_done.last,
-        "unknown": measured.unknown.count,
-        "unknown_last": measured.unknown.last,
-        "sent_again": measured.sent_again,
-        "behind": measured.behind,
-        "done_in_window": measured.done_in_window,
-        "per_second": measured.per_second(),
-        "kbps": measured.kbps(),
-        "latency": [times_json("put", &measured.puts), times_json("get", &measured.gets)],
+        "window_ns": measurement.window.0,
+        "done": measurement.done(),
+        "not_done": measurement.not_done.count,
+        "not_done_last": measurement.not_done.last_reason,
+        "unknown": measurement.unknown.count,
+        "unknown_last": measurement.unknown.last_reason,
+        "sent_again": measurement.retried_requests,
+        "behind": measurement.unsent_requests,
+        "done_in_window": measurement.done_in_window,
+        "per_second": measurement.per_second(),
+        "kbps": measurement.kbps(),
+        "latency": [times_json("put", &measurement.puts), times_json("get", &measurement.gets)],
         "client_us_per_request": client_us,
         "servers_us_per_request": servers_us,
         "servers_found": coverage,

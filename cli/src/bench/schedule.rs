@@ -6,48 +6,48 @@ use std::collections::VecDeque;
 
 /// The times at which requests are due, and the idle clients that can send them.
 pub enum Schedule {
-    /// A closed loop. `free` holds the time at which each idle client sends its next request, earliest first.
-    Closed { free: VecDeque<Time>, interval: Span },
+    /// A closed loop. `idle_clients` holds the time of each idle client's next request, earliest first.
+    Closed { idle_clients: VecDeque<Time>, interval: Span },
     /// An open loop. Request number i is due at `begin` + i / `rate`, with `rate` in requests per second. `next` is the
-    /// number of the next request, and `free` the number of idle clients.
-    Open { begin: Time, rate: u64, next: u64, free: u32 },
+    /// number of the next request, and `idle_clients` the number of idle clients.
+    Open { begin: Time, rate: u64, next: u64, idle_clients: u32 },
 }
 
 impl Schedule {
     pub fn new(plan: &Plan, begin: Time) -> Self {
         match plan.rate {
-            Some(rate) => Schedule::Open { begin, rate, next: 0, free: plan.clients },
+            Some(rate) => Schedule::Open { begin, rate, next: 0, idle_clients: plan.clients },
             None => {
-                let free = (0..plan.clients).map(|_| begin).collect();
-                Schedule::Closed { free, interval: plan.workload.interval }
+                let idle_clients = (0..plan.clients).map(|_| begin).collect();
+                Schedule::Closed { idle_clients, interval: plan.workload.interval }
             }
         }
     }
 
     pub fn next_due(&self) -> Option<Time> {
         match self {
-            Schedule::Closed { free, .. } => free.front().copied(),
-            Schedule::Open { free: 0, .. } => None,
+            Schedule::Closed { idle_clients, .. } => idle_clients.front().copied(),
+            Schedule::Open { idle_clients: 0, .. } => None,
             Schedule::Open { begin, rate, next, .. } => Some(due_time(*begin, *rate, *next)),
         }
     }
 
-    pub fn begin(&mut self) {
+    pub fn record_send(&mut self) {
         match self {
-            Schedule::Closed { free, .. } => drop(free.pop_front()),
-            Schedule::Open { next, free, .. } => (*next, *free) = (*next + 1, *free - 1),
+            Schedule::Closed { idle_clients, .. } => drop(idle_clients.pop_front()),
+            Schedule::Open { next, idle_clients, .. } => (*next, *idle_clients) = (*next + 1, *idle_clients - 1),
         }
     }
 
-    pub fn end(&mut self, at: Time) {
+    pub fn record_completion(&mut self, at: Time) {
         match self {
-            Schedule::Closed { free, interval } => free.push_back(at + *interval),
-            Schedule::Open { free, .. } => *free += 1,
+            Schedule::Closed { idle_clients, interval } => idle_clients.push_back(at + *interval),
+            Schedule::Open { idle_clients, .. } => *idle_clients += 1,
         }
     }
 
     /// The number of requests that were due before `until` and not sent.
-    pub fn behind(&self, until: Time) -> u64 {
+    pub fn unsent_requests(&self, until: Time) -> u64 {
         match self {
             Schedule::Closed { .. } => 0,
             Schedule::Open { begin, rate, next, .. } => count_due_before(*begin, *rate, until).saturating_sub(*next),
@@ -78,25 +78,25 @@ mod tests {
 
     #[test]
     fn an_open_loop_schedules_by_the_clock() {
-        let mut schedule = Schedule::Open { begin: Time(1000), rate: 1_000_000, next: 0, free: 2 };
+        let mut schedule = Schedule::Open { begin: Time(1000), rate: 1_000_000, next: 0, idle_clients: 2 };
         assert_eq!(schedule.next_due(), Some(Time(1000)));
-        schedule.begin();
+        schedule.record_send();
         assert_eq!(schedule.next_due(), Some(Time(2000)));
-        schedule.begin();
+        schedule.record_send();
         assert_eq!(schedule.next_due(), None, "both clients are busy");
-        assert_eq!(schedule.behind(Time(12_000)), 9);
-        schedule.end(Time(12_000));
+        assert_eq!(schedule.unsent_requests(Time(12_000)), 9);
+        schedule.record_completion(Time(12_000));
         assert_eq!(schedule.next_due(), Some(Time(3000)), "a late request keeps the time at which it was due");
         schedule.skip_before(Time(12_000));
-        assert_eq!((schedule.next_due(), schedule.behind(Time(12_000))), (Some(Time(12_000)), 0));
+        assert_eq!((schedule.next_due(), schedule.unsent_requests(Time(12_000))), (Some(Time(12_000)), 0));
     }
 
     #[test]
     fn a_closed_loop_waits_between_answer_and_next_request() {
-        let mut schedule = Schedule::Closed { free: VecDeque::from([Time(5)]), interval: Span(100) };
-        schedule.begin();
+        let mut schedule = Schedule::Closed { idle_clients: VecDeque::from([Time(5)]), interval: Span(100) };
+        schedule.record_send();
         assert_eq!(schedule.next_due(), None);
-        schedule.end(Time(50));
-        assert_eq!((schedule.next_due(), schedule.behind(Time(1000))), (Some(Time(150)), 0));
+        schedule.record_completion(Time(50));
+        assert_eq!((schedule.next_due(), schedule.unsent_requests(Time(1000))), (Some(Time(150)), 0));
     }
 }

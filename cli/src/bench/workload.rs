@@ -11,7 +11,7 @@
 //! ```
 //! [`crate::config::ini`] describes the syntax.
 
-use super::arguments::Load;
+use super::arguments::LoadOptions;
 use crate::{
     config::{
         ConfigError,
@@ -59,7 +59,7 @@ impl Default for Workload {
 impl Workload {
     /// Combines the options with the workload file. Fails if the file is invalid or the keys are too short to be
     /// distinct.
-    pub fn new(load: &Load) -> Result<Self, CommandError> {
+    pub fn new(load: &LoadOptions) -> Result<Self, CommandError> {
         let mut workload = match &load.workload {
             Some(path) => Self::load(path)?,
             None => Self::default(),
@@ -91,7 +91,7 @@ impl Workload {
     /// Parses a workload file. `file` is the name to use in error messages.
     fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         const KNOWN: SectionKeys =
-            SectionKeys::once("config", &["reads", "interval", "keys", "keySize", "valueSize", "requests"]);
+            SectionKeys::unique("config", &["reads", "interval", "keys", "keySize", "valueSize", "requests"]);
         let mut workload = Self::default();
         for entry in ini::read(file, text, &[KNOWN])? {
             let number = |min: i64, max: i64| entry.number(min, max).map(|number| number as u64);
@@ -127,7 +127,7 @@ pub struct RequestGenerator {
     /// Random letters. A value starts at one of the first [`VALUE_OFFSETS`] offsets.
     bytes: Vec<u8>,
     value_size: usize,
-    random: u64,
+    rng_state: u64,
 }
 
 impl RequestGenerator {
@@ -143,7 +143,7 @@ impl RequestGenerator {
             digits,
             bytes: Vec::new(),
             value_size: workload.value_size,
-            random: 0x9e37_79b9_7f4a_7c15,
+            rng_state: 0x9e37_79b9_7f4a_7c15,
         };
         requests.bytes =
             (0..VALUE_OFFSETS + workload.value_size).map(|_| b'a' + requests.random_below(26) as u8).collect();
@@ -181,10 +181,10 @@ impl RequestGenerator {
 
     /// A random number below `limit`, from xorshift64*. Its small bias does not matter here.
     fn random_below(&mut self, limit: u64) -> u64 {
-        self.random ^= self.random >> 12;
-        self.random ^= self.random << 25;
-        self.random ^= self.random >> 27;
-        let drawn = self.random.wrapping_mul(0x2545_f491_4f6c_dd1d);
+        self.rng_state ^= self.rng_state >> 12;
+        self.rng_state ^= self.rng_state << 25;
+        self.rng_state ^= self.rng_state >> 27;
+        let drawn = self.rng_state.wrapping_mul(0x2545_f491_4f6c_dd1d);
         ((u128::from(drawn) * u128::from(limit)) >> 64) as u64
     }
 }

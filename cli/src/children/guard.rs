@@ -1,7 +1,7 @@
 //! The guard process: runs one command, and terminates it on time even if the guard's parent is stopped or killed.
 
 use super::{
-    CommandEvent, CommandExit, Deadline, Policy, Request, code, program, read_messages,
+    CommandEvent, CommandExit, Deadline, Policy, Request, exit_code, program, read_messages,
     tree::{self, Process},
     write_message,
 };
@@ -46,12 +46,12 @@ struct Guard {
     clock: Clock,
     command: Pid,
     /// The command's exit code, once it is reaped.
-    code: Option<i32>,
+    exit_code: Option<i32>,
     was_interrupted: bool,
     /// When SIGTERM was last sent.
-    terminated_at: Option<Time>,
+    sigterm_sent_at: Option<Time>,
     /// When SIGKILL is due after a stop request. Extending the deadline does not postpone it.
-    stop_at: Option<Time>,
+    stop_deadline: Option<Time>,
 }
 
 pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
@@ -83,16 +83,16 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
         deadline,
         clock: Clock::default(),
         command: Pid::from_child(&child),
-        code: None,
+        exit_code: None,
         was_interrupted: false,
-        terminated_at: None,
-        stop_at: None,
+        sigterm_sent_at: None,
+        stop_deadline: None,
     };
     guard.supervise(&events);
-    let code = guard.code.expect("the command is reaped");
+    let exit_code = guard.exit_code.expect("the command is reaped");
     let _ = write_message(
         &guard.socket,
-        &CommandEvent::Ended(CommandExit { code, was_interrupted: guard.was_interrupted }),
+        &CommandEvent::Ended(CommandExit { code: exit_code, was_interrupted: guard.was_interrupted }),
     );
     if !HAS_SUBREAPER && !policy.allows_daemons {
         let _ = kill_process_group(getpid(), Signal::KILL);
@@ -119,12 +119,14 @@ impl Guard {
         let mut linger_until = None;
         loop {
             let has_no_children = self.reap();
-            if has_no_children || (self.code.is_some() && self.policy.allows_daemons && self.stop_at.is_none()) {
+            if has_no_children
+                || (self.exit_code.is_some() && self.policy.allows_daemons && self.stop_deadline.is_none())
+            {
                 return;
             }
             let now = self.clock.now();
-            if self.code.is_some()
-                && self.stop_at.is_none()
+            if self.exit_code.is_some()
+                && self.stop_deadline.is_none()
                 && *linger_until.get_or_insert(now + self.policy.grace.min(LINGER_MAX)) <= now
             {
                 let leftovers = tree::describe(&tree::descendants(&[]));
@@ -136,7 +138,7 @@ impl Guard {
                 self.interrupt();
                 self.notice("the lock was not refreshed in time; the command gets SIGTERM".to_owned());
             }
-            let kill_at = self.deadline.kill_at.min(self.stop_at.unwrap_or(Time::NEVER));
+            let kill_at = self.deadline.kill_at.min(self.stop_deadline.unwrap_or(Time::NEVER));
             if kill_at <= now {
                 return self.kill();
             }
@@ -154,15 +156,15 @@ impl Guard {
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) if pid == self.command && self.code.is_none() => {
-                    self.code = Some(code(ExitStatus::from_raw(status.as_raw())));
+                Ok(Some((pid, status))) if pid == self.command && self.exit_code.is_none() => {
+                    self.exit_code = Some(exit_code(ExitStatus::from_raw(status.as_raw())));
                     // After the machine was suspended, the command may exit before the guard notices that the deadline
                     // has passed.
                     self.was_interrupted |= self.deadline.kill_at <= self.clock.now();
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => return false,
-                Err(_) => return self.code.is_some(),
+                Err(_) => return self.exit_code.is_some(),
             }
         }
     }
@@ -172,34 +174,34 @@ impl Guard {
     fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         if number == SIGTERM {
-            self.terminated_at = Some(self.clock.now());
+            self.sigterm_sent_at = Some(self.clock.now());
         }
         if number == SIGWINCH {
             signal_all(&[signal]);
         } else if signals::STOP.contains(&number) {
             // A suspended process cannot handle a signal, so SIGCONT follows.
             signal_all(&[signal, Signal::CONT]);
-        } else if self.code.is_none() {
+        } else if self.exit_code.is_none() {
             let _ = kill_process(self.command, signal).and_then(|()| kill_process(self.command, Signal::CONT));
         }
     }
 
     fn stop(&mut self, grace: Span) {
         let kill_at = self.clock.now() + grace;
-        self.stop_at = Some(self.stop_at.map_or(kill_at, |previous| previous.min(kill_at)));
+        self.stop_deadline = Some(self.stop_deadline.map_or(kill_at, |previous| previous.min(kill_at)));
         self.interrupt();
     }
 
-    /// Sends SIGTERM, unless it was just sent: many programs take a second one as an order to skip their cleanup.
+    /// Sends SIGTERM, unless it was just sent: many programs treat a second one as a request to skip their cleanup.
     fn interrupt(&mut self) {
-        self.was_interrupted |= self.code.is_none();
-        if self.terminated_at.is_none_or(|at| at + self.policy.grace < self.clock.now()) {
+        self.was_interrupted |= self.exit_code.is_none();
+        if self.sigterm_sent_at.is_none_or(|at| at + self.policy.grace < self.clock.now()) {
             self.forward(SIGTERM);
         }
     }
 
     fn kill(&mut self) {
-        if self.code.is_none() {
+        if self.exit_code.is_none() {
             let _ = kill_process(self.command, Signal::KILL);
         }
         let socket = self.socket.try_clone();

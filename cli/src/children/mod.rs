@@ -59,7 +59,7 @@ pub enum InternalCommand {
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Become a command that gets a signal when the parent process ends
+    /// Execute a command that gets a signal when the parent process ends
     #[command(hide = true)]
     Tie {
         parent: u32,
@@ -261,7 +261,7 @@ fn supervise(
     let code = loop {
         match retry_on_intr(|| waitpid(Some(guard), WaitOptions::UNTRACED)) {
             Ok(Some((_, status))) if status.stopped() => _ = kill_process(guard, Signal::CONT),
-            Ok(Some((_, status))) => break code(ExitStatus::from_raw(status.as_raw())),
+            Ok(Some((_, status))) => break exit_code(ExitStatus::from_raw(status.as_raw())),
             Ok(None) | Err(_) => break Exit::CannotRun as i32,
         }
     };
@@ -280,6 +280,6 @@ fn supervise(
 }
 
 /// The exit code of a command, as shells report it.
-pub fn code(status: ExitStatus) -> i32 {
+pub fn exit_code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
 }

@@ -20,7 +20,7 @@ const SELF_EXE: &str = "/proc/self/exe";
 /// Where `execvp` looks if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// Linux reads this many bytes of a script to find its interpreter.
-const SHEBANG_MAX: u64 = 256;
+const SHEBANG_BYTES_MAX: u64 = 256;
 
 /// The path of the running executable. An upgrade may have replaced or deleted its file since the start.
 pub fn own_path() -> Result<PathBuf, CommandError> {
@@ -48,7 +48,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
         return CommandError::system("follow the parent process", error);
     }
     if std::os::unix::process::parent_id() != parent {
-        crate::signals::exit_by(signal);
+        crate::signals::exit_with_signal(signal);
     }
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
@@ -83,7 +83,7 @@ fn check_file(path: &Path) -> Result<(), CommandError> {
     check_executable(path).map_err(|error| cannot_run(path.display(), &error))?;
     // Read errors are ignored, because a program can be executable without being readable.
     let mut head = Vec::new();
-    let _ = File::open(path).and_then(|file| file.take(SHEBANG_MAX).read_to_end(&mut head));
+    let _ = File::open(path).and_then(|file| file.take(SHEBANG_BYTES_MAX).read_to_end(&mut head));
     let line = head.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();
     let Some(interpreter) = line.split(|byte| b" \t".contains(byte)).find(|word| !word.is_empty()) else {
         return Ok(());

@@ -15,7 +15,7 @@ const KILL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause between rounds after [`KILL_TIMEOUT`].
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(200);
 /// A message lists at most this many processes.
-const LISTED_MAX: usize = 5;
+const LISTED_PROCESSES_MAX: usize = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Process {
@@ -94,11 +94,11 @@ pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, re
 /// Lists processes for a message, such as `sleep (pid 17), ssh (pid 18)`.
 pub fn describe(processes: &[Process]) -> String {
     let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid.as_raw_pid());
-    let names = processes.iter().take(LISTED_MAX).map(name).collect::<Vec<_>>().join(", ");
+    let names = processes.iter().take(LISTED_PROCESSES_MAX).map(name).collect::<Vec<_>>().join(", ");
     match processes.len() {
         0 => "a process that /proc does not show".to_owned(),
-        1..=LISTED_MAX => names,
-        count => format!("{names} and {} more", count - LISTED_MAX),
+        1..=LISTED_PROCESSES_MAX => names,
+        count => format!("{names} and {} more", count - LISTED_PROCESSES_MAX),
     }
 }
 

@@ -23,7 +23,7 @@ pub enum ClaimCommand {
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         once_per: Option<Span>,
         #[command(flatten)]
-        run: Run,
+        run: RunOptions,
     },
     /// Run a command while being the leader of an election
     #[command(before_help = "Example:\n  ios elect scheduler $(hostname) -- ./scheduler")]
@@ -33,32 +33,32 @@ pub enum ClaimCommand {
         /// What `ios leader` prints while this candidate leads
         value: OsString,
         #[command(flatten)]
-        run: Run,
+        run: RunOptions,
     },
     /// Run a command while holding one of N permits
     #[command(before_help = "Example:\n  ios semaphore downloads --permits 3 -- ./download.sh")]
     Semaphore {
         /// Name of the semaphore
         name: OsString,
-        /// How many may hold it at a time. Another number than that of the present holders is an error
+        /// Maximum number of concurrent holders. It must match the number that the current holders specified
         #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(PERMITS_MAX)))]
         permits: u32,
         #[command(flatten)]
-        run: Run,
+        run: RunOptions,
     },
     /// Print the value of an election's leader; exit with 3 if there is none
     #[command(before_help = "Examples:\n  ios leader scheduler\n  ios leader scheduler --watch")]
     Leader {
         /// Name of the election
         name: OsString,
-        /// Go on, and print the value of each new leader
+        /// Keep running, and print the value of each new leader
         #[arg(long)]
         watch: bool,
     },
     /// Keep a key in the store while a command runs
     ///
     /// The command starts when the key is written, and the key is deleted when the command ends. During an outage the
-    /// command runs on. A key that has expired or was deleted is written again. If a restored cluster replaces
+    /// command keeps running. An expired or deleted key is written again. If a restored cluster replaces
     /// this one, the command is stopped, and the exit code is 6.
     #[command(before_help = "Example:\n  ios register services/web/$(hostname) 10.0.0.1:8000 -- ./web-server")]
     Register(Register),
@@ -70,7 +70,7 @@ pub struct Register {
     pub key: OsString,
     /// Value to write
     pub value: OsString,
-    /// The key of a client that disappears stays for this long
+    /// Time to live: the key expires this long after this client stops refreshing it
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
     pub ttl: Span,
     /// The command and its arguments
@@ -79,8 +79,8 @@ pub struct Register {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Run {
-    /// A client that disappears holds the lock for this long
+pub struct RunOptions {
+    /// Time to live: the lock expires this long after this client stops refreshing it
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = ttl)]
     pub ttl: Span,
     /// Wait at most this long for other holders, then exit with 9 [default: wait for ever]
@@ -89,7 +89,7 @@ pub struct Run {
     /// Do not wait for other holders; the same as --wait 0s
     #[arg(long, conflicts_with = "wait")]
     pub r#try: bool,
-    /// Exit with this code, and silently, instead of 9 and 3: when the command is left to another holder
+    /// If the command is skipped because of another holder, exit silently with this code instead of 9 or 3
     #[arg(long, value_name = "CODE")]
     pub conflict_exit_code: Option<u8>,
     /// The command and its arguments

@@ -1,6 +1,8 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while it is held.
 
-use super::{CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::Run, once::Period, printable, requests::check_cluster};
+use super::{
+    CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::RunOptions, once::Period, printable, requests::check_cluster,
+};
 use crate::{
     children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, Policy},
     exit::{CommandError, Exit},
@@ -31,11 +33,11 @@ struct Holder<'a> {
     store: &'a Store,
     timeout: Span,
     target: Target,
-    arguments: &'a Run,
+    arguments: &'a RunOptions,
     sender: Sender<ClaimEvent>,
     events: Receiver<ClaimEvent>,
     clock: Clock,
-    started: Time,
+    started_at: Time,
     /// The latest report that says the claim is held.
     holding: Option<Holding>,
     /// The key directly ahead of this claim's key in the queue.
@@ -50,16 +52,27 @@ pub fn run(
     global: &Global,
     store: &Store,
     target: Target,
-    arguments: &Run,
+    arguments: &RunOptions,
     once_per: Option<Span>,
 ) -> Result<i32, CommandError> {
     let grace = Span(arguments.ttl.0 / 3).min(GRACE_MAX);
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let (timeout, mut clock) = (global.timeout, Clock::default());
-    let (started, holding, predecessor, last_error) = (clock.now(), None, None, None);
-    let mut holder =
-        Holder { store, timeout, target, arguments, sender, events, clock, started, holding, predecessor, last_error };
+    let (started_at, holding, predecessor, last_error) = (clock.now(), None, None, None);
+    let mut holder = Holder {
+        store,
+        timeout,
+        target,
+        arguments,
+        sender,
+        events,
+        clock,
+        started_at,
+        holding,
+        predecessor,
+        last_error,
+    };
     holder.enqueue()?;
     // The `--once-per` period, and the lease that the claim had when the period began.
     let mut period = None;
@@ -95,7 +108,8 @@ pub fn run(
 impl Holder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
         (self.holding, self.predecessor) = (None, None);
-        let options = ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, give_up: Time::NEVER };
+        let options =
+            ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, acquire_deadline: Time::NEVER };
         let sender = self.sender.clone();
         // The receiver is dropped only when this program exits, so every sender may ignore errors.
         let report = move |report| drop(sender.send(ClaimEvent::Report(report)));
@@ -119,10 +133,10 @@ impl Holder<'_> {
             let wait_deadline = match (&ready, &self.predecessor) {
                 // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
-                (None, Some(_)) => self.started + wait,
+                (None, Some(_)) => self.started_at + wait,
                 // Only the cluster can say whether the lock is taken. So its answer is awaited for the full request
                 // timeout, even if `--wait` is shorter.
-                (None, None) => self.started + wait.max(self.timeout),
+                (None, None) => self.started_at + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, wait_deadline.min(check_at))) {
                 Ok(ClaimEvent::Report(report)) => self.handle_report_while_waiting(report, wait)?,
@@ -131,7 +145,7 @@ impl Holder<'_> {
                 Ok(ClaimEvent::Signal(signal)) => {
                     notice(format_args!("{} ignored: no command runs", signals::name(signal)))
                 }
-                Ok(ClaimEvent::Replaced(_)) => unreachable!("there is no registration"),
+                Ok(ClaimEvent::ClusterReplaced(_)) => unreachable!("there is no registration"),
                 Err(_) if check_at < wait_deadline => {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -143,7 +157,7 @@ impl Holder<'_> {
 
     fn handle_report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
-            Report::Waiting { behind: predecessor } => {
+            Report::Waiting { predecessor } => {
                 // With `--try` or `--conflict-exit-code` nothing is printed: cron would mail the line although nothing
                 // is wrong.
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
@@ -154,7 +168,7 @@ impl Holder<'_> {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 (self.holding, self.predecessor) = (Some(holding), None)
             }
-            Report::Repeating { why } => self.report_retry(why),
+            Report::Retrying { why } => self.report_retry(why),
             Report::Ended(End::Failed(why)) => {
                 return Err(CommandError::new(Exit::NotDone, format!("not obtained: {why}")));
             }
@@ -186,7 +200,7 @@ impl Holder<'_> {
                 let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
                 let holder = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
                 CommandError::new(
-                    Exit::NotObtained,
+                    Exit::LockNotAcquired,
                     format!("not obtained: {} is ahead{holder}", predecessor.escape_ascii()),
                 )
             }
@@ -206,7 +220,7 @@ impl Holder<'_> {
         loop {
             match self.events.recv().expect("the holder has a sender") {
                 ClaimEvent::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
-                ClaimEvent::Report(Report::Repeating { why }) => self.report_retry(why),
+                ClaimEvent::Report(Report::Retrying { why }) => self.report_retry(why),
                 ClaimEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;
@@ -216,7 +230,7 @@ impl Holder<'_> {
                     }
                 }
                 ClaimEvent::Report(_) => {}
-                ClaimEvent::Replaced(_) => unreachable!("there is no registration"),
+                ClaimEvent::ClusterReplaced(_) => unreachable!("there is no registration"),
                 ClaimEvent::Signal(signal) => command.signal(signal),
                 ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
                 ClaimEvent::Command(CommandEvent::Survivors(names)) => {

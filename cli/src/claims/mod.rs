@@ -15,7 +15,7 @@ use crate::{
     options::Global,
     signals,
 };
-use arguments::{ClaimCommand, Run};
+use arguments::{ClaimCommand, RunOptions};
 use iosdb_client::Store;
 use iosdb_core::Span;
 use iosdb_net::clock::{Clock, unix_ns, until};
@@ -31,7 +31,7 @@ use std::{
 };
 
 /// A message shows at most this many characters of a value.
-const SHOWN_MAX: usize = 300;
+const SHOWN_CHARS_MAX: usize = 300;
 /// The interval at which a waiting command calls [`check_cluster`].
 const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
@@ -56,10 +56,10 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError
     }
 }
 
-fn hold(global: &Global, target: Target, run: &Run, once_per: Option<Span>) -> Result<Exit, CommandError> {
+fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Span>) -> Result<Exit, CommandError> {
     with_store(global, global.timeout, |store| {
         match (hold::run(global, store, target, run, once_per), run.conflict_exit_code) {
-            (Err(CommandError { exit: Exit::NotObtained | Exit::False, .. }), Some(code)) => Ok(code.into()),
+            (Err(CommandError { exit: Exit::LockNotAcquired | Exit::False, .. }), Some(code)) => Ok(code.into()),
             (result, _) => result,
         }
     })
@@ -93,7 +93,7 @@ enum ClaimEvent {
     Signal(i32),
     Command(CommandEvent),
     /// The cluster that held the registration was replaced by another cluster.
-    Replaced(CommandError),
+    ClusterReplaced(CommandError),
 }
 
 /// Creates the event channel, and forwards signals to it from now on.
@@ -105,7 +105,7 @@ fn events() -> Result<(Sender<ClaimEvent>, Receiver<ClaimEvent>), CommandError> 
 }
 
 /// The value to store under a lock's key. It omits the command's arguments, which may contain secrets.
-fn describe_holder(run: &Run) -> String {
+fn describe_holder(run: &RunOptions) -> String {
     serde_json::json!({
         "host": rustix::system::uname().nodename().to_string_lossy(),
         "pid": std::process::id(),
@@ -117,7 +117,7 @@ fn describe_holder(run: &Run) -> String {
 
 /// Another client's value, truncated and without control characters, for use in a message.
 fn printable(value: &[u8]) -> String {
-    String::from_utf8_lossy(value).chars().take(SHOWN_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
+    String::from_utf8_lossy(value).chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
 fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandError> {
@@ -140,7 +140,7 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
         let exit = match report {
             Some(Report::Leader(leader)) => election::print(global, name, leader.as_ref())?,
             Some(Report::Ended(End::Failed(why))) => return Err(CommandError::new(Exit::NotDone, why)),
-            Some(Report::Repeating { why }) => {
+            Some(Report::Retrying { why }) => {
                 last_error = why;
                 continue;
             }

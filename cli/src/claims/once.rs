@@ -50,7 +50,7 @@ impl Period {
                 Ok(())
             }
             Err(error) => {
-                let why = format!("the command has succeeded, but may run again: that is not recorded: {error}");
+                let why = format!("the command has succeeded, but that is not recorded, so it may run again: {error}");
                 Err(CommandError::new(Exit::Unknown, why))
             }
         }

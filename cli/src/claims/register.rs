@@ -52,7 +52,7 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
                 if let Err(error) = registration.keep_alive(store, &stop) {
                     // The lease belonged to the replaced cluster, so there is nothing to revoke.
                     registration.lease = None;
-                    drop(error_sender.send(ClaimEvent::Replaced(error)));
+                    drop(error_sender.send(ClaimEvent::ClusterReplaced(error)));
                 }
             });
             supervise(&launcher, sender, &events)
@@ -89,8 +89,8 @@ fn supervise(
             ClaimEvent::Command(CommandEvent::Ended(command_exit)) => {
                 return replaced_error.map_or(Ok(command_exit.code), Err);
             }
-            ClaimEvent::Replaced(error) => {
-                notice("another cluster has replaced that of the registration; stopping the command");
+            ClaimEvent::ClusterReplaced(error) => {
+                notice("another cluster has replaced the one that held the registration; stopping the command");
                 command.stop(GRACE_MAX);
                 replaced_error = Some(error);
             }

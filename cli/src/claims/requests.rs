@@ -1,7 +1,7 @@
 //! Requests that several commands make, and the exit codes for their errors.
 
 use crate::exit::{CommandError, Exit};
-use iosdb_client::{Brief, ExecutionError, LeaseId, Store, StoreError};
+use iosdb_client::{BriefReply, ExecutionError, LeaseId, Store, StoreError};
 use iosdb_core::Span;
 
 impl From<StoreError> for CommandError {
@@ -14,7 +14,7 @@ impl From<StoreError> for CommandError {
             }
             StoreError::Unreachable(_) => Exit::Unreachable,
             StoreError::Invalid(_) => Exit::Usage,
-            StoreError::Refused(_) | StoreError::ReplyLost(Brief::Refused) => Exit::NotDone,
+            StoreError::Refused(_) | StoreError::ReplyLost(BriefReply::Refused) => Exit::NotDone,
             _ => Exit::Error,
         };
         CommandError::new(exit, error.to_string())

@@ -135,7 +135,7 @@ fn show(global: &Global, file: Option<&PathBuf>, origin: bool) -> Result<Exit, C
     data(to_text(&name, &settings, origin).as_bytes()).map(|()| Exit::Ok)
 }
 
-/// Formats settings as an `ios.toml`; with `origin`, a comment on each line names the origin of the value.
+/// Formats settings as an `ios.toml`; with `origin`, a comment on each line shows the origin of the value.
 fn to_text(file: &str, settings: &[ResolvedSetting], origin: bool) -> String {
     let mut text = String::new();
     let mut table = None;
@@ -212,7 +212,7 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         warnings.push(format!("{all}: reachable from other machines, without TLS and without passwords"));
     }
     if file.tls.is_some() {
-        warnings.push("TLS protects only the `etcd` address: the others give all data to anyone".to_owned());
+        warnings.push("TLS protects only the `etcd` address: the other addresses expose all data to anyone".to_owned());
     }
     warnings
 }

@@ -1,4 +1,4 @@
-//! Reads a TOML file according to the table of settings. Every error names its line, and an unknown key gets a
+//! Reads a TOML file according to the table of settings. Every error includes its line, and an unknown key gets a
 //! suggestion.
 //!
 //! An environment variable `IOS_<SECTION>_<KEY>` overrides the file.
@@ -64,7 +64,7 @@ pub(super) struct Document<'t> {
     text: &'t str,
     variables: &'t [(String, String)],
     /// The settings that were read so far.
-    pub resolved: Vec<ResolvedSetting>,
+    pub resolved_settings: Vec<ResolvedSetting>,
 }
 
 type Value<'t> = Spanned<DeValue<'t>>;
@@ -72,7 +72,7 @@ type Value<'t> = Spanned<DeValue<'t>>;
 impl<'t> Document<'t> {
     /// `file` is the name of `text` in errors.
     pub fn new(file: &'t str, text: &'t str, variables: &'t [(String, String)]) -> Self {
-        Self { file, text, variables, resolved: Vec::new() }
+        Self { file, text, variables, resolved_settings: Vec::new() }
     }
 
     pub fn read(&mut self) -> Result<Draft, ConfigError> {
@@ -128,7 +128,13 @@ impl<'t> Document<'t> {
             };
             result.map_err(|message| self.error_from(&origin, message))?;
             let value = (setting.write)(draft);
-            self.resolved.extend(value.map(|value| ResolvedSetting { section, table_line, key, value, origin }));
+            self.resolved_settings.extend(value.map(|value| ResolvedSetting {
+                section,
+                table_line,
+                key,
+                value,
+                origin,
+            }));
         }
         Ok(())
     }
@@ -161,7 +167,7 @@ impl<'t> Document<'t> {
     /// An error that points to the line or variable of the first of `keys` that was set explicitly. `keys` have the
     /// form `key` or `section.key`.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
-        let given = self.resolved.iter().filter(|setting| setting.origin != Origin::Default);
+        let given = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {
             given.clone().find(|it| *wanted == it.key || wanted.split_once('.') == Some((it.section, it.key)))
         });

@@ -23,7 +23,7 @@ pub struct SectionKeys {
 
 impl SectionKeys {
     /// A section in which each key may be set once.
-    pub const fn once(section: &'static str, keys: &'static [&'static str]) -> Self {
+    pub const fn unique(section: &'static str, keys: &'static [&'static str]) -> Self {
         Self { section, keys, is_list: false }
     }
 
@@ -163,29 +163,29 @@ impl IniEntry<'_> {
     }
 
     /// An error about this entry's value. `expected` describes valid values.
-    pub fn must_be(&self, expected: &str) -> ConfigError {
+    pub fn invalid_value(&self, expected: &str) -> ConfigError {
         let found = self.value.as_ref().map_or("absent".to_owned(), |value| format!("\"{value}\""));
         self.error(format!("{} in [{}] must be {expected}, not {found}", self.key, self.section))
     }
 
     /// The value, which must not be empty.
     pub fn text(&self) -> Result<&str, ConfigError> {
-        self.value.as_deref().filter(|value| !value.is_empty()).ok_or_else(|| self.must_be("a text"))
+        self.value.as_deref().filter(|value| !value.is_empty()).ok_or_else(|| self.invalid_value("a text"))
     }
 
     /// The value as a whole number from `min` to `max`.
     pub fn number(&self, min: i64, max: i64) -> Result<i64, ConfigError> {
         let number = self.value.as_ref().and_then(|value| value.parse::<i64>().ok());
         let number = number.filter(|number| (min..=max).contains(number));
-        number.ok_or_else(|| self.must_be(&format!("a whole number from {min} to {max}")))
+        number.ok_or_else(|| self.invalid_value(&format!("a whole number from {min} to {max}")))
     }
 
     /// The value as a boolean; a key without a value is true.
-    pub fn switch(&self) -> Result<bool, ConfigError> {
+    pub fn boolean(&self) -> Result<bool, ConfigError> {
         match self.value.as_ref().map(|value| value.to_ascii_lowercase()).as_deref() {
             None | Some("true" | "yes" | "on" | "1") => Ok(true),
             Some("false" | "no" | "off" | "0") => Ok(false),
-            Some(_) => Err(self.must_be("true or false")),
+            Some(_) => Err(self.invalid_value("true or false")),
         }
     }
 }
@@ -196,7 +196,7 @@ mod tests {
     use expect_test::{Expect, expect};
 
     const KNOWN: [SectionKeys; 2] =
-        [SectionKeys::once("one", &["Size", "maxBatch"]), SectionKeys::list("many", &["address"])];
+        [SectionKeys::unique("one", &["Size", "maxBatch"]), SectionKeys::list("many", &["address"])];
 
     fn check(text: &str, expected: Expect) {
         let text = match read("x.conf", text, &KNOWN) {
@@ -254,9 +254,9 @@ mod tests {
             entry(None).number(0, 3).unwrap_err().message,
             "Size in [one] must be a whole number from 0 to 3, not absent"
         );
-        assert_eq!([Some("YES"), Some("off"), None].map(|text| entry(text).switch()), [Ok(true), Ok(false), Ok(true)]);
+        assert_eq!([Some("YES"), Some("off"), None].map(|text| entry(text).boolean()), [Ok(true), Ok(false), Ok(true)]);
         assert_eq!(
-            entry(Some("maybe")).switch().unwrap_err().message,
+            entry(Some("maybe")).boolean().unwrap_err().message,
             "Size in [one] must be true or false, not \"maybe\""
         );
         assert_eq!(entry(Some("")).text().unwrap_err().message, "Size in [one] must be a text, not \"\"");

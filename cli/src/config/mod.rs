@@ -3,7 +3,7 @@
 //! Environment variables override the file, except for the keys of members: `IOS_NODE_MAX_BATCH=64` means
 //! `max_batch = 64` in `[node]`. Settings of `[cluster]` must still be the same for all members.
 //!
-//! A configuration file of the Go prototype is refused, and the error names the command that converts it. See
+//! A configuration file of the Go prototype is refused, and the error shows the command that converts it. See
 //! [`prototype`].
 
 pub mod command;
@@ -109,11 +109,6 @@ impl ClusterFile {
         Self::parse_with("built-in", &single_member_file(), &variables())
     }
 
-    /// A cluster of one member on this machine with default ports. Ignores environment variables.
-    pub fn single() -> Self {
-        Self::parse("built-in", &single_member_file()).expect("the default is valid")
-    }
-
     /// Validates a file. Returns the number of members, and the file's text with the members removed. `replace` is
     /// removed too, because the text is for a new cluster whose members start with `--init`.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
@@ -143,7 +138,7 @@ impl ClusterFile {
         }
         let mut document = Document::new(file, text, variables);
         let draft = document.read()?;
-        Ok((Self::validate(draft, &document)?, document.resolved))
+        Ok((Self::validate(draft, &document)?, document.resolved_settings))
     }
 
     /// Checks the rules that involve several settings, and the bounds that the core sets.
@@ -182,7 +177,7 @@ impl ClusterFile {
 
     /// Replaces the listen addresses of a member by those given in `listen`. Fails if an address is invalid or used
     /// twice.
-    pub fn listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
+    pub fn override_listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == id) else { return Ok(()) };
         let Listen { peer, client, http, etcd, metrics } = listen;
         member.http = member.http.take().or(http.clone());

@@ -61,7 +61,7 @@ pub fn convert(file: &str, text: &str) -> Result<String, ConfigError> {
     }
 }
 
-/// The error for a command that accepts only `ios.toml`: it names the command that converts the file, or the reason why
+/// The error for a command that accepts only `ios.toml`: it shows the command that converts the file, or the reason why
 /// the file cannot be converted.
 pub fn refusal(file: &str, text: &str) -> ConfigError {
     let Err(error) = convert(file, text) else {
@@ -85,10 +85,10 @@ struct Translation {
 /// A line of the new file, and its source line number in the old file.
 struct Line {
     text: String,
-    from: usize,
+    source_line: usize,
 }
 
-const ALGORITHM: SectionKeys = SectionKeys::once(
+const ALGORITHM: SectionKeys = SectionKeys::unique(
     "algorithm",
     &[
         "DelegateReplication",
@@ -102,8 +102,8 @@ const ALGORITHM: SectionKeys = SectionKeys::once(
     ],
 );
 const PERFORMANCE: SectionKeys =
-    SectionKeys::once("performance", &["Length", "BatchInterval", "MaxBatch", "WindowSize", "SnapshotInterval"]);
-const OPTIONS: SectionKeys = SectionKeys::once(
+    SectionKeys::unique("performance", &["Length", "BatchInterval", "MaxBatch", "WindowSize", "SnapshotInterval"]);
+const OPTIONS: SectionKeys = SectionKeys::unique(
     "options",
     &[
         "DelegateReplication",
@@ -129,12 +129,12 @@ const KNOWN: [SectionKeys; 10] = [
     SectionKeys::list("clients", &["address"]),
     ALGORITHM,
     PERFORMANCE,
-    SectionKeys::once("application", &["Name"]),
-    SectionKeys::once("unsafe", &["DumpPersistentStorage", "PersistenceMode"]),
+    SectionKeys::unique("application", &["Name"]),
+    SectionKeys::unique("unsafe", &["DumpPersistentStorage", "PersistenceMode"]),
     OPTIONS,
     // These sections appear in the configuration files of clients.
     SectionKeys::list("addresses", &["address"]),
-    SectionKeys::once("parameters", &["Timeout", "Backoff", "ConnectRandom", "BeforeForce", "Application"]),
+    SectionKeys::unique("parameters", &["Timeout", "Backoff", "ConnectRandom", "BeforeForce", "Application"]),
 ];
 
 impl Translation {
@@ -175,13 +175,13 @@ impl Translation {
         ];
         let mut lines: Vec<Line> = Vec::new();
         for (heading, table) in tables.into_iter().filter(|(_, table)| !table.is_empty()) {
-            lines.push(Line { text: heading.to_owned(), from: 0 });
+            lines.push(Line { text: heading.to_owned(), source_line: 0 });
             lines.extend(table);
-            lines.push(Line { text: String::new(), from: 0 });
+            lines.push(Line { text: String::new(), source_line: 0 });
         }
         lines.extend(self.members);
         let text = lines.iter().map(|line| format!("{}\n", line.text)).collect();
-        (text, lines.iter().map(|line| line.from).collect())
+        (text, lines.iter().map(|line| line.source_line).collect())
     }
 
     fn add_members(&mut self, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
@@ -192,7 +192,7 @@ impl Translation {
         for (id, entry) in section("servers").enumerate() {
             let address = entry.text()?;
             let (peer, client) = peer_and_client(address)
-                .ok_or_else(|| entry.must_be("ip:peerport:clientport, such as 127.0.0.1:8090:8080"))?;
+                .ok_or_else(|| entry.invalid_value("ip:peerport:clientport, such as 127.0.0.1:8090:8080"))?;
             self.add_member(id, entry, &peer, &client);
         }
         let (peers, clients): (Vec<_>, Vec<_>) = (section("peers").collect(), section("clients").collect());
@@ -212,7 +212,7 @@ impl Translation {
         let blank = if self.members.is_empty() { "" } else { "\n" };
         // All lines of a member, and the blank line before it, come from one line of the old file.
         let lines = format!("{blank}[[member]]\nid = {id}\npeer = {}\nclient = {}", quoted(peer), quoted(client));
-        self.members.extend(lines.split('\n').map(|text| Line { text: text.to_owned(), from: entry.line }));
+        self.members.extend(lines.split('\n').map(|text| Line { text: text.to_owned(), source_line: entry.line }));
     }
 
     fn add_application(&mut self, entry: &IniEntry<'_>) -> Result<(), ConfigError> {
@@ -220,31 +220,31 @@ impl Translation {
             "kv-store" => {}
             "dummy" => {
                 let text = "# The application dummy is gone: this cluster runs the key-value store, which has no ping";
-                self.cluster.push(Line { text: text.to_owned(), from: entry.line });
+                self.cluster.push(Line { text: text.to_owned(), source_line: entry.line });
             }
-            _ => return Err(entry.must_be("kv-store or dummy")),
+            _ => return Err(entry.invalid_value("kv-store or dummy")),
         }
         Ok(())
     }
 
     fn add_setting(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let add = |table: &mut Vec<Line>, key: &str, value: String| {
-            table.push(Line { text: format!("{key} = {value}"), from: entry.line });
+            table.push(Line { text: format!("{key} = {value}"), source_line: entry.line });
         };
-        let switch = || entry.switch().map(|on| on.to_string());
+        let boolean = || entry.boolean().map(|on| on.to_string());
         let count = |min: i64| entry.number(min, i64::MAX).map(|number| number.to_string());
         match entry.key {
             "DelegateReplication" => add(&mut self.node, "delegate", quoted(delegate(entry)?)),
             "QuorumSystem" => add(&mut self.cluster, "quorum", quoted(entry.text()?)),
-            "IndexExclusivity" => add(&mut self.cluster, "index_exclusivity", switch()?),
-            "ImplicitWindowCommit" => add(&mut self.cluster, "implicit_commit", switch()?),
+            "IndexExclusivity" => add(&mut self.cluster, "index_exclusivity", boolean()?),
+            "ImplicitWindowCommit" => add(&mut self.cluster, "implicit_commit", boolean()?),
             "ParticipantHandle" => {
-                add(&mut self.node, "participant", quoted(if entry.switch()? { "forward" } else { "redirect" }));
+                add(&mut self.node, "participant", quoted(if entry.boolean()? { "forward" } else { "redirect" }));
             }
             "ParticipantResponse" => add(&mut self.node, "participant", quoted(entry.text()?)),
-            "ParticipantRead" => add(&mut self.node, "participant_read", switch()?),
-            "ExplicitCommit" => add(&mut self.node, "explicit_commit", switch()?),
-            "ThriftyQuorum" => add(&mut self.node, "thrifty", quoted(if entry.switch()? { "on" } else { "off" })),
+            "ParticipantRead" => add(&mut self.node, "participant_read", boolean()?),
+            "ExplicitCommit" => add(&mut self.node, "explicit_commit", boolean()?),
+            "ThriftyQuorum" => add(&mut self.node, "thrifty", quoted(if entry.boolean()? { "on" } else { "off" })),
             "WindowSize" => add(&mut self.cluster, "window", count(1)?),
             "Length" => add(&mut self.node, "length", count(1)?),
             "SnapshotInterval" => add(&mut self.node, "snapshot_interval", count(0)?),
@@ -256,9 +256,9 @@ impl Translation {
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
                 let instead =
                     if entry.key == "BeforeForce" { "is now the option --before-force" } else { "has no equivalent" };
-                self.cluster.push(Line { text: format!("# {} {instead}", entry.key), from: entry.line });
+                self.cluster.push(Line { text: format!("# {} {instead}", entry.key), source_line: entry.line });
             }
-            "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", switch()?),
+            "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", boolean()?),
             "PersistenceMode" => match persistence(entry)? {
                 "none" => add(&mut self.unsafe_table, "persistence", quoted("none")),
                 mode => add(&mut self.journal, "persistence", quoted(mode)),
@@ -273,11 +273,11 @@ impl Translation {
         let interval = all.iter().find(|entry| entry.key == "BatchInterval");
         let has_interval = interval.map_or(Ok(0), |interval| interval.number(0, 3_600_000))? > 0;
         let text = match (entry.number(0, 1 << 20)?, has_interval) {
-            (0, true) => return Err(entry.must_be("from 1 to 1048576 if BatchInterval is set")),
+            (0, true) => return Err(entry.invalid_value("from 1 to 1048576 if BatchInterval is set")),
             (0, false) => "# MaxBatch = 0 had no effect without a BatchInterval".to_owned(),
             (max, _) => format!("max_batch = {max}"),
         };
-        self.node.push(Line { text, from: entry.line });
+        self.node.push(Line { text, source_line: entry.line });
         Ok(())
     }
 }
@@ -303,7 +303,9 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
 fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
     match entry.text()? {
         mode @ ("none" | "dsync" | "direct") => Ok(mode),
-        mode => Persistence::replacement_for(mode).ok_or_else(|| entry.must_be("none, fsync, dsync, osync or direct")),
+        mode => {
+            Persistence::replacement_for(mode).ok_or_else(|| entry.invalid_value("none, fsync, dsync, osync or direct"))
+        }
     }
 }
 

@@ -91,9 +91,9 @@ settings! {
     peer: values::address() => member.peer;
     /// The address for clients: the native protocol, gRPC and HTTP.
     client: values::address() => member.client;
-    /// A further address that serves the same as `client`.
+    /// An additional address with the same protocols as `client`.
     http: values::address().optional() => member.http;
-    /// A further address that serves the same as `client`. etcd clients learn it, and it can have TLS.
+    /// An additional address with the same protocols as `client`. It is advertised to etcd clients, and can use TLS.
     etcd: values::address().optional() => member.etcd;
     /// An address that serves only health checks and metrics.
     metrics: values::address().optional() => member.metrics;

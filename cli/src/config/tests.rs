@@ -24,11 +24,11 @@ fn listen_addresses_of_the_command_line_override_the_file() {
     assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "0.0.0.0:2"]);
     assert_eq!(file.options, default_options(), "listen addresses are not advertised");
     let http = Listen { client: Some("[::]:4".to_owned()), http: Some("10.0.0.1:3".to_owned()), ..Listen::default() };
-    file.listen(NodeId(0), http).unwrap();
+    file.override_listen(NodeId(0), http).unwrap();
     assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "[::]:4", "10.0.0.1:3"]);
     let duplicate = Listen { http: Some("0.0.0.0:1".to_owned()), ..Listen::default() };
     assert_eq!(
-        file.listen(NodeId(0), duplicate).unwrap_err(),
+        file.override_listen(NodeId(0), duplicate).unwrap_err(),
         "member n0 would listen on 0.0.0.0:1 twice; use different addresses"
     );
     check(
@@ -277,9 +277,7 @@ fn values_out_of_range_are_refused_with_their_line() {
     );
     check_with_members(
         "[timing]\nelection_timeout = \"60ms\"",
-        expect![
-            "ios.toml:2: option election_timeout: must be at least two heartbeats, or healthy leaders are given up"
-        ],
+        expect!["ios.toml:2: option election_timeout: must be at least two heartbeats, or healthy leaders are deposed"],
     );
     check_with_members(
         "[journal]\nsegment_records = 3",
@@ -351,11 +349,11 @@ fn a_lease_needs_a_clock_error_and_outlasts_heartbeats() {
     );
     check_with_members(
         "[cluster]\nlease = \"50ms/500ppm\"",
-        expect!["ios.toml:2: option heartbeat: must be so short that a lease is renewed before it lapses"],
+        expect!["ios.toml:2: option heartbeat: must be short enough to renew a lease before it expires"],
     );
     check_with_members(
         "[cluster]\nlease = \"1s/500ppm\"\n[timing]\nheartbeat = \"1s\"\nelection_timeout = \"2s\"",
-        expect!["ios.toml:4: option heartbeat: must be so short that a lease is renewed before it lapses"],
+        expect!["ios.toml:4: option heartbeat: must be short enough to renew a lease before it expires"],
     );
 }
 

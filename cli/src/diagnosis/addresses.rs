@@ -19,17 +19,17 @@ struct Difference<'a> {
     key: &'static str,
     /// The member that the address belongs to.
     node: NodeId,
-    own: &'a str,
-    others: &'a str,
+    own_address: &'a str,
+    common_address: &'a str,
 }
 
 /// An address mismatch that prevents peers or clients from connecting.
-pub(super) fn harmful(subject: &Subject<'_>) -> Option<Diagnosis> {
+pub(super) fn harmful_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     diagnose_mismatch(subject).filter(|_| is_harmful(subject))
 }
 
 /// An address mismatch that has no effect yet.
-pub(super) fn harmless(subject: &Subject<'_>) -> Option<Diagnosis> {
+pub(super) fn harmless_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     diagnose_mismatch(subject).filter(|_| !is_harmful(subject))
 }
 
@@ -49,20 +49,21 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     let first_step = format!(
         "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
         address.rsplit_once(':')?.1,
-        subject.file()
+        subject.config_file()
     );
-    Some((description, restart(subject.member).after(&first_step)))
+    Some((description, restart(subject.member).preceded_by(&first_step)))
 }
 
 /// Detects an endpoint that is not a client port.
 pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis> {
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next = if member.node.is_some() {
-        let mut next = start(member).after("if its `client` address is right, find the process there and stop it");
+        let mut next =
+            start(member).preceded_by("if its `client` address is right, find the process there and stop it");
         next.commands.insert(0, find_listener(port));
         next
     } else {
-        "name the `client` address of a member with --endpoints".into()
+        "specify the `client` address of a member with --endpoints".into()
     };
     Some((format!("this is {error}"), next))
 }
@@ -94,7 +95,7 @@ fn is_harmful(subject: &Subject<'_>) -> bool {
 
 fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let Some(other) =
-        subject.outvoted_by(|report| (report.host.peer_addresses.clone(), report.client_addresses.clone()))
+        subject.more_common_report(|report| (report.host.peer_addresses.clone(), report.client_addresses.clone()))
     else {
         return Vec::new();
     };
@@ -103,7 +104,8 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let maps = [("peer", peers(subject.report), peers(other)), ("client", clients(subject.report), clients(other))];
     let all = maps.into_iter().flat_map(|(key, own, others)| {
         own.iter().filter_map(move |(node, own)| {
-            Some(Difference { key, node: *node, own, others: others.get(node).filter(|address| *address != own)? })
+            let common_address = others.get(node).filter(|address| *address != own)?;
+            Some(Difference { key, node: *node, own_address: own, common_address })
         })
     });
     all.collect()
@@ -120,11 +122,11 @@ fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     if differences.is_empty() {
         return None;
     }
-    let file = subject.file();
+    let file = subject.config_file();
     let description = format!(
         "its addresses differ from those in the configurations of other members: {}",
-        list(|difference| difference.own.to_owned())
+        list(|difference| difference.own_address.to_owned())
     );
-    let first_step = format!("write {} into {file}", list(|difference| difference.others.to_owned()));
-    Some((description, restart(subject.member).after(&first_step)))
+    let first_step = format!("write {} into {file}", list(|difference| difference.common_address.to_owned()));
+    Some((description, restart(subject.member).preceded_by(&first_step)))
 }

@@ -22,7 +22,7 @@ impl<T: Into<String>> From<T> for Advice {
 
 impl Advice {
     /// Prepends the step `first` to this advice.
-    pub fn after(mut self, first: &str) -> Self {
+    pub fn preceded_by(mut self, first: &str) -> Self {
         self.text = format!("{first}, then {}", self.text);
         self
     }
@@ -32,7 +32,7 @@ impl Advice {
 pub fn start(member: &PolledMember) -> Advice {
     match (&member.start, member.node) {
         (Some(start), _) => {
-            Advice { text: format!("start it again{}", member.on_machine()), commands: vec![start.command()] }
+            Advice { text: format!("start it again{}", member.machine_suffix()), commands: vec![start.command()] }
         }
         (None, Some(node)) => format!(
             "start it on its machine with its own configuration file and data directory: `ios serve --id {} --config \
@@ -53,7 +53,7 @@ pub fn restart(member: &PolledMember) -> Advice {
         command if is_service(&command) && command.contains(" restart ") => command,
         command => format!("{} && {command}", start.launch.stop),
     };
-    Advice { text: format!("restart it{}", member.on_machine()), commands: vec![command] }
+    Advice { text: format!("restart it{}", member.machine_suffix()), commands: vec![command] }
 }
 
 /// Advice for a member that has lost its data: restart it with an empty directory, and let it join the members that
@@ -67,8 +67,8 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
         )
         .into();
     }
-    let join_options = format!("--join {} --replace", running(member, all));
-    let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
+    let join_options = format!("--join {} --replace", other_endpoint(member, all));
+    let text = format!("if its data is lost, let an empty directory take its place{}", member.machine_suffix());
     match (&member.start, member.node) {
         // A service cannot be given further arguments, and no other process may use its directory.
         (Some(start), _) if is_service(&start.launch.start) => {
@@ -77,7 +77,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
                  deploy/ios.service)"
             );
             let replace_command =
-                format!("ios member replace {id} --endpoints {} --timeout 600s", running(member, all));
+                format!("ios member replace {id} --endpoints {} --timeout 600s", other_endpoint(member, all));
             Advice { text, commands: vec![format!("{} && {replace_command}", start.launch.start)] }
         }
         (Some(start), _) => Advice { text, commands: vec![format!("{} {join_options}", start.command())] },
@@ -89,13 +89,13 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
 /// cause, and the finding's commands deal with the more likely one.
 pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
-    // The finding names the machine already.
-    let text = text.replacen(&member.on_machine(), "", 1);
+    // The finding already mentions the machine.
+    let text = text.replacen(&member.machine_suffix(), "", 1);
     commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
 }
 
 /// The client address of another member that answers, quoted for a shell.
-pub fn running(member: &PolledMember, all: &[PolledMember]) -> String {
+pub fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
     let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
     running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))
 }

@@ -2,23 +2,23 @@
 
 use super::{
     Subject,
-    advice::{Advice, replace, replace_inline, restart, running},
+    advice::{Advice, other_endpoint, replace, replace_inline, restart},
 };
 use crate::{members::leader_of, shell_commands::quoted};
 use iosdb_core::message::{Report, Storage};
 
-const CONTINUES: &str = "the member continues by itself";
+const RECOVERS: &str = "the member recovers automatically";
 
 // ---- The disk.
 
 pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
-    let put_back = format!("if {} was moved or unmounted, put it back, and {CONTINUES}", subject.data());
+    let put_back = format!("if {} was moved or unmounted, put it back, and {RECOVERS}", subject.data_directory());
     if !has_writable_leader(subject) {
         let save = format!("ios ls --read stale --endpoints {} -o json", quoted(&subject.member.endpoint));
         let text = format!("do not stop it: its memory may hold the last copy; {put_back}. Else save the data first");
         return format!("{text}: `{save}`").into();
     }
-    let mut advice = replace(subject.member, subject.all);
+    let mut advice = replace(subject.member, subject.members);
     advice.text = format!("{put_back}; {}", advice.text);
     advice.commands.splice(0..0, subject.member.start.as_ref().map(|start| start.launch.stop.clone()));
     advice
@@ -27,40 +27,42 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
 /// Whether the cluster has a leader with a writable disk. If so, a quorum still stores its writes: otherwise it
 /// would no longer be the leader.
 fn has_writable_leader(subject: &Subject<'_>) -> bool {
-    let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.all, cluster));
+    let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.members, cluster));
     let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
     report.is_some_and(|report| report.host.storage == Storage::Writable)
 }
 
 pub(super) fn disk_full(subject: &Subject<'_>) -> Advice {
-    format!("delete other files on the disk of {}: {CONTINUES}", subject.data()).into()
+    format!("delete other files on the disk of {}: {RECOVERS}", subject.data_directory()).into()
 }
 
 pub(super) fn disk_read_only(subject: &Subject<'_>) -> Advice {
-    let data = subject.data();
-    format!("find the reason in the system's log (`dmesg`), then mount the disk of {data} writable: {CONTINUES}").into()
+    let data = subject.data_directory();
+    format!("find the reason in the system's log (`dmesg`), then mount the disk of {data} writable: {RECOVERS}").into()
 }
 
 pub(super) fn disk_permission_denied(subject: &Subject<'_>) -> Advice {
-    let chown = format!("give {} and all in it to the user of the member (`chown -R`)", subject.data());
-    format!("{chown}, and let that user write there (`chmod -R u+rwX`): {CONTINUES}").into()
+    let chown =
+        format!("make the member's user the owner of {} and its contents (`chown -R`)", subject.data_directory());
+    format!("{chown}, and let that user write there (`chmod -R u+rwX`): {RECOVERS}").into()
 }
 
 pub(super) fn disk_stalled(subject: &Subject<'_>) -> Advice {
-    format!("stop no other member now; check the disk or the file server of {}: {CONTINUES}", subject.data()).into()
+    format!("stop no other member now; check the disk or the file server of {}: {RECOVERS}", subject.data_directory())
+        .into()
 }
 
 pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
-    format!("stop other processes there, or raise the limits of this one: {CONTINUES}").into()
+    format!("stop other processes there, or raise the limits of this one: {RECOVERS}").into()
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
     let first_step = format!(
         "if [unsafe] in {} has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` \
          from [unsafe]",
-        subject.file()
+        subject.config_file()
     );
-    restart(subject.member).after(&first_step)
+    restart(subject.member).preceded_by(&first_step)
 }
 
 pub(super) fn disk_slow(_: &Subject<'_>) -> Advice {
@@ -68,8 +70,11 @@ pub(super) fn disk_slow(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn disk_nearly_full(subject: &Subject<'_>) -> Advice {
-    format!("delete other files on the disk of {}: when it is full, the member accepts no writes", subject.data())
-        .into()
+    format!(
+        "delete other files on the disk of {}: when it is full, the member accepts no writes",
+        subject.data_directory()
+    )
+    .into()
 }
 
 // ---- Consensus.
@@ -79,14 +84,14 @@ pub(super) fn bootstrapping(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {
-    let (id, running) = (subject.status.node.0, running(subject.member, subject.all));
+    let (id, running) = (subject.status.node.0, other_endpoint(subject.member, subject.members));
     if !subject.status.members.contains(&subject.status.node) {
         let add = format!("ios member add {id} --endpoints {running}");
-        return format!("a removed one stops by itself; to add a new one: `{add}`").into();
+        return format!("a removed member stops automatically; to add a new member: `{add}`").into();
     }
     format!(
-        "with `--replace` or `replace = \"auto\"` it takes the vote of the lost disk by itself, and its log says when; \
-         to give it the vote now: `ios member replace {id} --endpoints {running}`"
+        "with `--replace` or `replace = \"auto\"` it replaces the lost disk automatically, and its log says when; \
+         to make it a voter now: `ios member replace {id} --endpoints {running}`"
     )
     .into()
 }
@@ -102,7 +107,7 @@ pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
     format!(
         "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
          disk; {}",
-        replace_inline(subject.member, subject.all)
+        replace_inline(subject.member, subject.members)
     )
     .into()
 }
@@ -123,7 +128,7 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
         "if it has moved, tell the cluster: `ios member move {} --client {configured}`, with --peer if that has \
          changed too; otherwise write {recorded} into {}, and restart it",
         node.0,
-        subject.file()
+        subject.config_file()
     )
     .into()
 }
@@ -131,30 +136,30 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
 // ---- Limits.
 
 pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
-    let file = subject.file();
+    let file = subject.config_file();
     format!("raise `length`, `length_bytes` or `snapshot_block` in {file} and restart it, or use a faster disk").into()
 }
 
 pub(super) fn quota(subject: &Subject<'_>) -> Advice {
-    let file = subject.file();
+    let file = subject.config_file();
     format!("delete keys (`ios delete --prefix PREFIX`), or raise `max_state_bytes` in {file} and restart it").into()
 }
 
 pub(super) fn alarm(_: &Subject<'_>) -> Advice {
-    "when its reason is gone, run `etcdctl alarm disarm` with the `client` address of any member".into()
+    "once the cause is fixed, run `etcdctl alarm disarm` with the `client` address of any member".into()
 }
 
 pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
-    "reduce the load, or look for \"slow requests\" in its log: these lines name the cause".into()
+    "reduce the load, or look for \"slow requests\" in its log: those lines show the cause".into()
 }
 
 pub(super) fn connections(subject: &Subject<'_>) -> Advice {
-    let file = subject.file();
+    let file = subject.config_file();
     format!("let programs share connections, or raise `clients_max` in {file}").into()
 }
 
 pub(super) fn client_memory(subject: &Subject<'_>) -> Advice {
-    let raise = format!("you can also raise `clients_memory` in {}", subject.file());
+    let raise = format!("you can also raise `clients_memory` in {}", subject.config_file());
     format!("find the clients that do not read their answers (`ss -tn` there shows a long Send-Q); {raise}").into()
 }
 
@@ -167,13 +172,13 @@ pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
         "raise the hard limit to {} (`ulimit -Hn`, or LimitNOFILE of systemd), or lower `clients_max` in {}; then \
          restart it",
         subject.report.host.files.used,
-        subject.file()
+        subject.config_file()
     )
     .into()
 }
 
 pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
-    let files = format!("the files that `etcd_certificate` and `etcd_key` name in {}", subject.file());
+    let files = format!("the files set by `etcd_certificate` and `etcd_key` in {}", subject.config_file());
     format!("write a valid certificate and its key into {files}: the member reads them within seconds").into()
 }
 

@@ -68,10 +68,10 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         endpoint: endpoint(id),
         node: Some(NodeId(id)),
         answer: Ok(report),
-        took: Span::millis(1),
+        latency: Span::millis(1),
         clock_offset_ns: 0,
         is_connected: true,
-        start: Some(StartInfo { launch: launch(id), is_here: true, is_blank: false }),
+        start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
     }
 }
 
@@ -80,9 +80,9 @@ pub fn silent(id: u8) -> PolledMember {
         endpoint: endpoint(id),
         node: Some(NodeId(id)),
         answer: Err("refused".to_owned()),
-        took: Span::ZERO,
+        latency: Span::ZERO,
         clock_offset_ns: 0,
         is_connected: false,
-        start: Some(StartInfo { launch: launch(id), is_here: true, is_blank: false }),
+        start: Some(StartInfo { launch: launch(id), is_local: true, is_blank: false }),
     }
 }

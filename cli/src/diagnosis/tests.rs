@@ -76,7 +76,7 @@ fn learner_is_not_reported_as_a_partition() {
 #[test]
 fn storage_faults_state_whether_recovery_is_automatic() {
     for storage in [Storage::Full, Storage::ReadOnly, Storage::Silent, Storage::Shortage("no memory".to_owned())] {
-        check(true, "the member continues by itself", |report| report.host.storage = storage);
+        check(true, "the member recovers automatically", |report| report.host.storage = storage);
     }
     check(true, "no permission to write identity", |report| report.host.storage = Storage::Denied("identity".into()));
     let gone = |report: &mut Report| report.host.storage = Storage::Gone("identity was deleted".to_owned());
@@ -139,7 +139,7 @@ fn down_member_gets_its_original_start_command() {
     };
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
     assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
-    let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_here = false);
+    let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_local = false);
     assert!(elsewhere.contains("start it again on its machine, here (if its data is lost, "), "{elsewhere}");
     assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
     let unknown = advice_after(|member| member.start = None);

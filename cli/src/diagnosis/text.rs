@@ -21,7 +21,7 @@ impl Finding {
     }
 
     /// One line for scripts.
-    pub fn sentence(&self, members: &[PolledMember]) -> String {
+    pub fn to_line(&self, members: &[PolledMember]) -> String {
         format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.advice())
     }
 

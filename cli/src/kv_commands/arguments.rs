@@ -7,7 +7,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use iosdb_core::{LeaseId, Span};
-use iosdb_store::Attach;
+use iosdb_store::PutLease;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -20,7 +20,7 @@ pub enum KvCommand {
         /// Key to read
         #[arg(required_unless_present = "as_prefix")]
         key: Option<OsString>,
-        /// Print all keys from KEY on and before this one
+        /// Print all keys from KEY up to, but excluding, this key
         #[arg(conflicts_with_all = ["as_prefix", "from_key"])]
         end: Option<OsString>,
         /// Print the value's bytes only, without a line end
@@ -52,8 +52,8 @@ pub enum KvCommand {
         #[arg(long, value_name = "FILE", conflicts_with = "value")]
         file: Option<PathBuf>,
         /// Delete the key when this lease ends; `keep` leaves the key's lease as it is
-        #[arg(long, value_name = "ID", value_parser = attach)]
-        lease: Option<Attach>,
+        #[arg(long, value_name = "ID", value_parser = put_lease)]
+        lease: Option<PutLease>,
         /// Delete the key after this time, unless it is written again. The key gets a new lease of its own
         #[arg(long, value_name = "TIME", value_parser = ttl, conflicts_with = "lease")]
         ttl: Option<Span>,
@@ -79,7 +79,7 @@ pub enum KvCommand {
     Count {
         /// Count only keys with this prefix. Many keys take several requests, all answered from the same state
         #[arg(value_name = "PREFIX")]
-        beginning: Option<OsString>,
+        prefix_argument: Option<OsString>,
         #[command(flatten)]
         prefix: Prefix,
         /// Count the keys that existed at this revision
@@ -138,8 +138,8 @@ pub enum KvCommand {
     Lease(LeaseCommand),
     /// Print all keys with their values and leases, as they are at one revision, for `ios import`
     ///
-    /// With --etcd, all keys and leases are copied to an etcd instead, for the way back. Stop the programs that write
-    /// first. The last line names the option of `etcdutl snapshot restore` that raises the revision of etcd.
+    /// With --etcd, all keys and leases are copied to an etcd instead, to roll back a migration. Stop all writers
+    /// first. The last line shows the option of `etcdutl snapshot restore` that raises the revision of etcd.
     #[command(
         before_help = "Examples:\n  ios export > backup.jsonl\n  ios export sessions/ | gzip > sessions.jsonl.gz\n  \
                        ios export --etcd http://10.0.0.7:2379 --replace"
@@ -160,7 +160,7 @@ pub enum KvCommand {
     /// Write the keys of an export, or copy a running etcd
     ///
     /// The whole file is checked before anything is written. Up to 500 keys are then written at a time, so clients may
-    /// see a part of them, and a part remains if the import fails. Importing the file again completes it. The keys of a
+    /// see a partial import, which remains after a failure. Importing the file again completes it. The keys of a
     /// lease get a new lease with the same time to live.
     ///
     /// With --etcd, all keys and leases are copied, and then their changes as they come. After Ctrl-C, the import
@@ -178,7 +178,7 @@ pub enum KvCommand {
         #[arg(long)]
         replace: bool,
     },
-    /// Forget all states before a revision. They can no longer be read
+    /// Discard the history before a revision. Older revisions can no longer be read
     #[command(before_help = "Example:\n  ios compact 2")]
     #[command(alias = "compaction")]
     Compact {
@@ -193,17 +193,17 @@ pub enum LeaseCommand {
     /// Create a lease and print its id
     #[command(before_help = "Example:\n  ios put worker/7 busy --lease $(ios lease grant 10s)")]
     Grant {
-        /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A number alone counts seconds
+        /// Time after which the lease ends, unless it is refreshed, such as 30s or 5m. A bare number means seconds
         #[arg(value_name = "TTL", value_parser = span_or_zero)]
         ttl: Span,
     },
-    /// Start the time of a lease again, and print that time
+    /// Reset the time to live of a lease, and print it
     Refresh {
         /// Id of the lease
         #[arg(value_parser = lease)]
         id: LeaseId,
     },
-    /// Refresh a lease again and again, until it is ended
+    /// Keep refreshing a lease until it ends
     ///
     /// Exits with 3 when the lease has ended, for example by `ios lease revoke`.
     #[command(alias = "keep-alive")]
@@ -218,7 +218,7 @@ pub enum LeaseCommand {
         #[arg(value_parser = lease)]
         id: LeaseId,
     },
-    /// Print the time that is left, and the keys
+    /// Print the remaining time and the keys of a lease
     #[command(alias = "timetolive")]
     Show {
         /// Id of the lease
@@ -240,10 +240,10 @@ pub struct Etcd {
     /// The address of the etcd, in place of a file
     #[arg(long = "etcd", value_name = "http://HOST:PORT", value_parser = etcd_url)]
     pub address: Option<String>,
-    /// For an https:// address: the certificate of the authority that etcd's certificate is from
+    /// For an https:// address: the certificate of the CA that issued etcd's certificate
     #[arg(long, value_name = "FILE", requires = "address")]
     pub cacert: Option<PathBuf>,
-    /// The certificate to show to etcd
+    /// The client certificate to present to etcd
     #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
     pub cert: Option<PathBuf>,
     /// The private key of that certificate
@@ -261,15 +261,15 @@ fn etcd_url(text: &str) -> Result<String, String> {
     check_address(address).map(|()| format!("{scheme}://{address}"))
 }
 
-fn attach(text: &str) -> Result<Attach, String> {
-    if text == "keep" { Ok(Attach::Keep) } else { lease(text).map(Attach::To) }
+fn put_lease(text: &str) -> Result<PutLease, String> {
+    if text == "keep" { Ok(PutLease::Keep) } else { lease(text).map(PutLease::To) }
 }
 
 // `--prefix` is a flag, so it can follow the key, as in `etcdctl`. It can also precede the key, so that the key
 // reads like the option's value.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Prefix {
-    /// Take the argument as a prefix, which stands for all keys that begin with it
+    /// Treat the argument as a prefix, which selects all keys that begin with it
     #[arg(long = "prefix", value_name = "PREFIX", require_equals = true)]
     as_prefix: Option<Option<OsString>>,
 }
@@ -294,7 +294,7 @@ impl Prefix {
         match self.of(argument)? {
             None if self.as_prefix.is_some() => Err(CommandError::new(
                 Exit::Usage,
-                "this takes a prefix. For one key: ios get KEY, or ios watch --key KEY",
+                "this command takes a prefix. For one key: ios get KEY, or ios watch --key KEY",
             )),
             prefix => Ok(prefix.or(argument.map(|prefix| prefix.as_bytes())).unwrap_or_default()),
         }
@@ -317,7 +317,7 @@ pub struct Delete {
 pub struct List {
     /// List only keys with this prefix
     #[arg(value_name = "PREFIX")]
-    pub beginning: Option<OsString>,
+    pub prefix_argument: Option<OsString>,
     #[command(flatten)]
     pub prefix: Prefix,
     #[command(flatten)]
@@ -354,15 +354,15 @@ pub struct Watch {
     #[arg(value_name = "PREFIX")]
     pub prefix: Option<OsString>,
     #[command(flatten)]
-    pub flag: Prefix,
+    pub prefix_flag: Prefix,
     /// Watch only this key
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "as_prefix"])]
     pub key: Option<OsString>,
-    /// Begin with the changes of this revision. By default, and with 0, only changes after the command's start count
+    /// Begin with the changes of this revision. By default, and with 0, the watch begins with the next change
     #[arg(long, visible_alias = "rev", value_name = "REVISION")]
     pub from: Option<u64>,
-    /// Run this shell command at the start and after changes, in place of printing them. It runs once at a time;
-    /// changes meanwhile lead to one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
+    /// Run this shell command at the start and after changes, in place of printing them. Runs never overlap:
+    /// changes during a run cause one more run, and a failed run is retried. IOS_EVENT (start, put or delete), IOS_KEY
     /// and IOS_REVISION describe the latest change
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<OsString>,

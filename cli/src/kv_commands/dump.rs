@@ -4,7 +4,7 @@
 
 use super::{
     ask_until_results,
-    lists::{DELETE_BATCH, Pages, delete_keys, found_in},
+    lists::{DELETE_BATCH_KEYS, Pages, delete_keys, found_in},
     outcome_of, outcomes_of,
 };
 use crate::{
@@ -35,13 +35,13 @@ use std::{
 
 /// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help text of
 /// `ios import` quotes this number.
-const IMPORT_BATCH: usize = 500;
+const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. Its last key may push it over this size, which is safe
 /// because a member accepts 1.5 times as much.
 const REQUEST_BYTES: usize = 400 << 10;
 /// The maximum line length in bytes. The largest value needs a quarter of this, even if each byte is escaped as six
 /// characters.
-const LINE_MAX: u64 = 8 << 20;
+const LINE_BYTES_MAX: u64 = 8 << 20;
 
 // ---- Export.
 
@@ -111,7 +111,7 @@ pub(super) fn ttl_of(connection: &mut Connection, lease: LeaseId) -> Result<Opti
 }
 
 fn request(operations: &[Operation<'_>]) -> Bytes {
-    encode(operations).expect("a few operations are a request")
+    encode(operations).expect("a few operations are a valid request")
 }
 
 // ---- The export file.
@@ -119,7 +119,7 @@ fn request(operations: &[Operation<'_>]) -> Bytes {
 /// Any line of an export. Its fields show whether it is the first line, a key, or the last line.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-struct Fields {
+struct LineFields {
     format: Option<String>,
     cluster: Option<String>,
     revision: Option<u64>,
@@ -157,7 +157,7 @@ fn decode_bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result
             let digits = digits.ok_or_else(|| format!("{name}_hex is not hexadecimal"))?;
             Ok(digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect())
         }
-        _ => Err(format!("there is not exactly one of {name} and {name}_hex")),
+        _ => Err(format!("exactly one of {name} and {name}_hex is required")),
     }
 }
 
@@ -166,20 +166,20 @@ struct Reader<'f> {
     input: BufReader<&'f File>,
     name: String,
     /// The number of the line that was read last.
-    line: u64,
-    head: ExportHeader,
+    line_number: u64,
+    header: ExportHeader,
     /// The number of keys read so far.
     keys: u64,
-    last: Option<Vec<u8>>,
+    last_key: Option<Vec<u8>>,
 }
 
 impl<'f> Reader<'f> {
     /// Opens an export and reads its first line.
     fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
-        let head = ExportHeader { revision: Revision(0), prefix: Vec::new() };
+        let header = ExportHeader { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
-        let mut reader = Self { input: BufReader::new(file), name, line: 0, head, keys: 0, last: None };
+        let mut reader = Self { input: BufReader::new(file), name, line_number: 0, header, keys: 0, last_key: None };
         let text = reader.require_line()?;
         if backup::Head::parse(&text).is_some() {
             return Err(
@@ -193,8 +193,8 @@ impl<'f> Reader<'f> {
         let prefix =
             decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
-        encode(&[Operation::Raise { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
-        reader.head = ExportHeader { revision, prefix };
+        encode(&[Operation::RaiseRevision { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
+        reader.header = ExportHeader { revision, prefix };
         Ok(reader)
     }
 
@@ -217,21 +217,24 @@ impl<'f> Reader<'f> {
         }
         let entry = self.entry(fields).map_err(|why| self.error_at_line(&why))?;
         self.keys += 1;
-        self.last = Some(entry.key.clone());
+        self.last_key = Some(entry.key.clone());
         Ok(Some(entry))
     }
 
-    fn entry(&self, fields: Fields) -> Result<ExportEntry, String> {
+    fn entry(&self, fields: LineFields) -> Result<ExportEntry, String> {
         let key = decode_bytes("key", fields.key, fields.key_hex)?;
         let value = decode_bytes("value", fields.value, fields.value_hex)?;
         let limits = Limits::default();
-        if key.len() > limits.key || value.len() > limits.value {
-            return Err(format!("a key may have {} bytes, and a value {}", limits.key, limits.value));
+        if key.len() > limits.key_bytes_max || value.len() > limits.value_bytes_max {
+            return Err(format!(
+                "a key may have at most {} bytes, and a value at most {}",
+                limits.key_bytes_max, limits.value_bytes_max
+            ));
         }
-        if !key.starts_with(&self.head.prefix) {
+        if !key.starts_with(&self.header.prefix) {
             return Err("the key does not begin with the prefix of the first line".to_owned());
         }
-        if self.last.as_ref().is_some_and(|last| *last >= key) {
+        if self.last_key.as_ref().is_some_and(|last_key| *last_key >= key) {
             return Err(
                 "the key does not come after that of the line before; an export has its keys in order".to_owned()
             );
@@ -251,32 +254,32 @@ impl<'f> Reader<'f> {
         self.read_line()?.ok_or_else(|| {
             CommandError::new(
                 Exit::NotDone,
-                format!("{}: the file ends after line {}, and is cut off", self.name, self.line),
+                format!("{}: the file ends after line {}, and is cut off", self.name, self.line_number),
             )
         })
     }
 
-    fn fields(&self, text: &[u8]) -> Result<Fields, CommandError> {
+    fn fields(&self, text: &[u8]) -> Result<LineFields, CommandError> {
         serde_json::from_slice(text).map_err(|error| self.error_at_line(&error.to_string()))
     }
 
     /// Reads the next line. `None` at the end of the file.
     fn read_line(&mut self) -> Result<Option<Vec<u8>>, CommandError> {
         let mut text = Vec::new();
-        let read = self.input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text);
+        let read = self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text);
         read.map_err(|error| CommandError::system(&format!("read {}", self.name), error))?;
         if text.is_empty() {
             return Ok(None);
         }
-        self.line += 1;
-        if text.len() as u64 == LINE_MAX {
-            return Err(self.error_at_line(&format!("the line is longer than {LINE_MAX} bytes")));
+        self.line_number += 1;
+        if text.len() as u64 == LINE_BYTES_MAX {
+            return Err(self.error_at_line(&format!("the line is longer than {LINE_BYTES_MAX} bytes")));
         }
         Ok(Some(text))
     }
 
     fn error_at_line(&self, why: &str) -> CommandError {
-        CommandError::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line))
+        CommandError::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line_number))
     }
 }
 
@@ -314,7 +317,7 @@ pub fn import(
     replace: bool,
 ) -> Result<Exit, CommandError> {
     if path.is_none() && io::stdin().is_terminal() {
-        return Err(CommandError::new(Exit::Usage, "name a file, or pipe an export into this command, or use --etcd"));
+        return Err(CommandError::new(Exit::Usage, "give a file, pipe an export into this command, or use --etcd"));
     }
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
@@ -369,8 +372,8 @@ struct Import<'c> {
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
         // Raises the revision, so that no revision of the export is reused.
-        self.send(&request(&[Operation::Raise { revision: reader.head.revision }]))?;
-        let prefix = reader.head.prefix.clone();
+        self.send(&request(&[Operation::RaiseRevision { revision: reader.header.revision }]))?;
+        let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
         let mut gap_start = prefix.clone();
@@ -381,14 +384,14 @@ impl Import<'_> {
             for ExportEntry { key, value, lease } in &entries {
                 if replace {
                     let gap = Keys::Between(&gap_start, key);
-                    Operation::Delete { keys: gap, limit: DELETE_BATCH, previous: false }.encode(&mut batch);
+                    Operation::Delete { keys: gap, limit: DELETE_BATCH_KEYS, previous: false }.encode(&mut batch);
                 }
                 let lease = lease.map_or(LeaseId::NONE, |(lease, _)| self.leases[&lease]);
                 Operation::put_with_lease(key, value, lease).encode(&mut batch);
                 gap_start = [&key[..], b"\0"].concat();
             }
             if is_last_batch && replace {
-                Operation::Delete { keys: range.starting_at(&gap_start), limit: DELETE_BATCH, previous: false }
+                Operation::Delete { keys: range.starting_at(&gap_start), limit: DELETE_BATCH_KEYS, previous: false }
                     .encode(&mut batch);
             }
             if !batch.is_empty() {
@@ -433,7 +436,7 @@ impl Import<'_> {
             let leases = encode_list(&new);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(&refresh)?;
-            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected()) };
+            let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else { return Err(unexpected_answer()) };
             for (lease, _) in old.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO) {
                 self.leases.remove(lease);
             }
@@ -444,7 +447,7 @@ impl Import<'_> {
         let answers = self.connection.ask_all(Access::Write, grants)?;
         for ((lease, _), answer) in missing.iter().zip(answers) {
             let OperationReply::Granted { lease: new, .. } = outcome_of(&answer.reply)? else {
-                return Err(unexpected());
+                return Err(unexpected_answer());
             };
             self.leases.insert(*lease, new);
         }
@@ -455,7 +458,7 @@ impl Import<'_> {
 /// Reads the entries for one request, and returns whether they are the last ones.
 fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    while entries.len() < IMPORT_BATCH && bytes < REQUEST_BYTES {
+    while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
         // The key counts three times, because the request may also hold a delete for the range before the key, and that
         // range has two more keys as its bounds.
@@ -465,6 +468,6 @@ fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), Comma
     Ok((entries, false))
 }
 
-pub(super) fn unexpected() -> CommandError {
-    CommandError::new(Exit::Error, "invalid answer: it does not belong to the request")
+pub(super) fn unexpected_answer() -> CommandError {
+    CommandError::new(Exit::Error, "invalid answer: it does not match the request")
 }

@@ -55,9 +55,9 @@ const REVISION_OFFSET: i64 = 1_000_000_000_000;
 /// Changes from several revisions are batched into one write, up to this many bytes.
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
-const OPERATION_BYTES: usize = 32;
+const OPERATION_OVERHEAD_BYTES: usize = 32;
 /// The maximum number of leases in one refresh request.
-const REFRESH_BATCH: usize = 10_000;
+const REFRESH_BATCH_LEASES: usize = 10_000;
 /// The longest interval between two reads of etcd's list of leases.
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
 /// How long etcd must go without writes before the import finishes.
@@ -94,19 +94,19 @@ impl From<CallError> for CopyError {
 impl CopyError {
     fn into_command_error(self) -> CommandError {
         match self {
-            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
+            CopyError::Stale => CommandError::new(Exit::NotDone, "etcd compacts revisions before they are copied"),
             CopyError::Unreachable(error) | CopyError::Fatal(error) => error,
         }
     }
 }
 
 /// The result of a copy.
-struct Copied {
+struct CopySummary {
     /// The revision of etcd that was copied.
     revision: i64,
     keys: u64,
     /// The number of keys that differed before the copy.
-    changed: u64,
+    changed_keys: u64,
 }
 
 struct Import<'c> {
@@ -134,12 +134,12 @@ pub fn import(
     let mut import = Import { connection, source, leases, refresh_at, revision };
     import.begin(replace).map_err(CopyError::into_command_error)?;
     let with_advice = |error: CommandError| {
-        let why = format!("{error}; to go on from here, repeat the command with --replace");
+        let why = format!("{error}; to resume, repeat the command with --replace");
         CommandError::new(error.exit, why)
     };
     let copied = import.copy_with_retries().map_err(|error| with_advice(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
-    let Copied { keys, revision, .. } = copied;
+    let CopySummary { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
     notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
     let (mut last_copy, mut last_error) = (Ok(copied), String::new());
@@ -179,8 +179,8 @@ fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     Ok(is_interrupted)
 }
 
-fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), CommandError> {
-    let (Copied { revision, keys, .. }, leases, ios_revision) = (copied, import.leases.len(), import.revision);
+fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
+    let (CopySummary { revision, keys, .. }, leases, ios_revision) = (copied, import.leases.len(), import.revision);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(format_args!(
             "safe to switch: both stores have the same {keys} keys and {leases} leases, \
@@ -210,7 +210,7 @@ impl Import<'_> {
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
-        let raised = self.ask(Access::Write, request(&[Operation::Raise { revision }]))?;
+        let raised = self.ask(Access::Write, request(&[Operation::RaiseRevision { revision }]))?;
         // A refusal is ignored, because this revision might be compacted already.
         self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
     }
@@ -222,7 +222,7 @@ impl Import<'_> {
     }
 
     /// Copies, and retries a limited number of times if the copy turns out to be stale.
-    fn copy_with_retries(&mut self) -> Result<Copied, CopyError> {
+    fn copy_with_retries(&mut self) -> Result<CopySummary, CopyError> {
         for _ in 1..COMPARISONS_MAX {
             match self.copy() {
                 Err(CopyError::Stale) => {}
@@ -233,9 +233,9 @@ impl Import<'_> {
     }
 
     /// Makes Ios equal to etcd as it is now.
-    fn copy(&mut self) -> Result<Copied, CopyError> {
+    fn copy(&mut self) -> Result<CopySummary, CopyError> {
         let revision = self.source.revision()?;
-        let mut copied = Copied { revision, keys: 0, changed: 0 };
+        let mut copied = CopySummary { revision, keys: 0, changed_keys: 0 };
         let mut in_etcd: VecDeque<KeyValue> = VecDeque::new();
         let (mut from, mut more) = (FIRST_KEY, true);
         loop {
@@ -245,7 +245,7 @@ impl Import<'_> {
                 (in_etcd, more) = (page.into(), is_truncated);
             }
             // The pages fetched from etcd so far cover all keys before `fetched_end`.
-            let fetched_end = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
+            let fetched_end = in_etcd.back().filter(|_| more).map(|last| key_after(&last.key));
             let (mut in_ios, next_in_ios) = self.ios_page(&from, fetched_end.as_ref())?;
             let end = next_in_ios.or(fetched_end);
             let mut changes = Changes::new();
@@ -257,7 +257,7 @@ impl Import<'_> {
                 }
             }
             changes.extend(in_ios.into_keys().map(|key| (key, None)));
-            copied.changed += changes.len() as u64;
+            copied.changed_keys += changes.len() as u64;
             self.write(&changes)?;
             match end {
                 Some(end) => from = end,
@@ -299,7 +299,8 @@ impl Import<'_> {
         let (mut changes, mut length) = (Changes::new(), 0);
         for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
-            let added: usize = entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_BYTES).sum();
+            let added: usize =
+                entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
             if length + added > BATCH_BYTES || changes.len() + revision.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes))?;
                 length = 0;
@@ -320,7 +321,7 @@ impl Import<'_> {
         let (mut batch, mut operations) = (Vec::new(), 0);
         for (key, state) in changes {
             let length = check_length(key, state).map_err(CopyError::Fatal)?;
-            if operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request {
+            if operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request_bytes_max {
                 self.send(std::mem::take(&mut batch))?;
                 operations = 0;
             }
@@ -361,12 +362,12 @@ impl Import<'_> {
         self.leases.retain(|lease, _| in_etcd.contains(lease));
         self.grant(in_etcd.into_iter().collect())?;
         let lease_ids: Vec<LeaseId> = self.leases.keys().copied().collect();
-        for chunk in lease_ids.chunks(REFRESH_BATCH) {
+        for chunk in lease_ids.chunks(REFRESH_BATCH_LEASES) {
             let leases = encode_list(chunk);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(Access::Write, refresh)?;
             let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
-                return Err(CopyError::Fatal(super::dump::unexpected()));
+                return Err(CopyError::Fatal(super::dump::unexpected_answer()));
             };
             let ended: Vec<LeaseId> =
                 chunk.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO).map(|(lease, _)| *lease).collect();
@@ -405,7 +406,7 @@ impl Import<'_> {
     // ---- Cutover.
 
     /// Copies repeatedly, until a full comparison finds no difference and etcd has received no writes in the meantime.
-    fn finish(&mut self) -> Result<Copied, CopyError> {
+    fn finish(&mut self) -> Result<CopySummary, CopyError> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
                 Ok(Some(equal)) => return Ok(equal),
@@ -419,9 +420,9 @@ impl Import<'_> {
 
     /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd has
     /// changed.
-    fn compare(&mut self) -> Result<Option<Copied>, CopyError> {
+    fn compare(&mut self) -> Result<Option<CopySummary>, CopyError> {
         let copied = self.copy()?;
-        if copied.changed > 0 {
+        if copied.changed_keys > 0 {
             return Ok(None);
         }
         let end = self.source.now() + QUIET_PERIOD;
@@ -440,7 +441,7 @@ fn request(operations: &[Operation<'_>]) -> Bytes {
 }
 
 /// The smallest possible key after `key`.
-fn after(key: &[u8]) -> Bytes {
+fn key_after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
@@ -455,16 +456,16 @@ fn revision_of(event: &Event) -> i64 {
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     let (limits, value_bytes) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
-    if key.len() <= limits.key && value_bytes <= limits.value {
-        return Ok(key.len() + value_bytes + OPERATION_BYTES);
+    if key.len() <= limits.key_bytes_max && value_bytes <= limits.value_bytes_max {
+        return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }
     let text: String = String::from_utf8_lossy(key).chars().take(200).collect();
     let why = format!(
         "{text:?} cannot be copied: it has {} bytes and a value of {value_bytes}, but a key may have {} and a \
          value {}",
         key.len(),
-        limits.key,
-        limits.value
+        limits.key_bytes_max,
+        limits.value_bytes_max
     );
     Err(CommandError::new(Exit::NotDone, why))
 }

@@ -37,11 +37,11 @@ pub struct Runner {
     /// The environment variables that describe the latest change.
     environment: Vec<(&'static str, OsString)>,
     /// When the next run is due, if one is needed.
-    due: Option<Time>,
+    next_run_at: Option<Time>,
     backoff: Span,
     running: Option<GuardedCommand>,
     /// The stop signal that was received. Once the current run has ended, that signal terminates this program.
-    stopped_by: Option<i32>,
+    stop_signal: Option<i32>,
 }
 
 impl Runner {
@@ -60,10 +60,10 @@ impl Runner {
             events,
             clock: Clock::default(),
             environment: Vec::new(),
-            due: None,
+            next_run_at: None,
             backoff: BACKOFF_MIN,
             running: None,
-            stopped_by: None,
+            stop_signal: None,
         })
     }
 
@@ -76,7 +76,7 @@ impl Runner {
             ("IOS_KEY", OsString::from_vec(key)),
             ("IOS_REVISION", revision.to_string().into()),
         ];
-        self.due = Some(Time::ZERO);
+        self.next_run_at = Some(Time::ZERO);
     }
 
     /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next run.
@@ -87,11 +87,11 @@ impl Runner {
         if self.running.is_some() {
             return Ok(None);
         }
-        if let Some(signal) = self.stopped_by {
-            signals::exit_by(signal);
+        if let Some(signal) = self.stop_signal {
+            signals::exit_with_signal(signal);
         }
         let now = self.clock.now();
-        if self.due.take_if(|due| *due <= now).is_some() {
+        if self.next_run_at.take_if(|next_run_at| *next_run_at <= now).is_some() {
             let notify = self.notify.clone();
             match self
                 .launcher
@@ -101,13 +101,13 @@ impl Runner {
                 Err(error) => self.retry(&error.message),
             }
         }
-        Ok(self.due.map(|due| due.since(now)))
+        Ok(self.next_run_at.map(|next_run_at| next_run_at.since(now)))
     }
 
     fn handle(&mut self, event: RunnerEvent) -> Result<(), CommandError> {
         match event {
             RunnerEvent::Signal(signal) if signals::is_stop(signal) => {
-                self.stopped_by = Some(signal);
+                self.stop_signal = Some(signal);
                 self.running.iter().for_each(|command| command.stop(GRACE_MAX));
             }
             RunnerEvent::Signal(signal) => self.running.iter().for_each(|command| command.signal(signal)),
@@ -119,7 +119,7 @@ impl Runner {
                 self.running = None;
                 if command_exit.code == 0 {
                     self.backoff = BACKOFF_MIN;
-                } else if self.stopped_by.is_none() {
+                } else if self.stop_signal.is_none() {
                     self.retry(&format!("the command has failed with exit code {}", command_exit.code));
                 }
             }
@@ -128,11 +128,11 @@ impl Runner {
     }
 
     fn retry(&mut self, why: &str) {
-        match self.due {
+        match self.next_run_at {
             Some(_) => notice(format_args!("{why}; it runs again for a later change")),
             None => notice(format_args!("{why}; it runs again in {}", self.backoff)),
         }
-        self.due.get_or_insert(self.clock.now() + self.backoff);
+        self.next_run_at.get_or_insert(self.clock.now() + self.backoff);
         self.backoff = self.backoff.times(2).min(BACKOFF_MAX);
     }
 }

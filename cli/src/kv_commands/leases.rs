@@ -40,14 +40,14 @@ pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandE
         .map_err(CommandError::into_preparation_error)?;
     match outcome_of(&answer.reply)? {
         OperationReply::Granted { lease, .. } => Ok(lease),
-        _ => Err(CommandError::new(Exit::Error, "invalid answer: it does not belong to the command")),
+        _ => Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command")),
     }
 }
 
 /// Sends a request with one operation. Fails if the operation's lease does not exist.
 pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, CommandError> {
-    let request = encode(&[operation]).expect("one operation is a request");
-    let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
+    let request = encode(&[operation]).expect("one operation is a valid request");
+    let answer = connection.ask(check(&request).expect("the request was just encoded"), request)?;
     match Reply::decode(&answer.reply) {
         Ok(Reply::Refused(error @ ExecutionError::LeaseNotFound(_))) => {
             Err(CommandError::new(Exit::False, error.to_string()))
@@ -98,7 +98,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
     lease.encode(&mut leases);
     let answer = ask(connection, Operation::Refresh { leases: List::new(&leases) })?;
     let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else {
-        return Err(CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"));
+        return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
     };
     let Some(ttl) = ttls.items().next().filter(|ttl| *ttl > Span::ZERO) else {
         return Err(CommandError::new(Exit::False, ExecutionError::LeaseNotFound(lease).to_string()));
@@ -118,7 +118,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
 
 /// Refreshes a lease until it ends. Retries while the cluster is unreachable.
 fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
-    signals::stop_service_with(|signal| signals::exit_by(signal))?;
+    signals::stop_service_with(|signal| signals::exit_with_signal(signal))?;
     let mut clock = Clock::default();
     let mut sent_at = clock.now();
     let mut refreshed_ttl = Some(refresh(connection, global, lease)?);

@@ -17,7 +17,7 @@ use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, enc
 use serde_json::{Map, Value};
 
 /// Maximum number of keys in one delete request. The help text of `ios delete` quotes this number.
-pub(super) const DELETE_BATCH: u32 = 1000;
+pub(super) const DELETE_BATCH_KEYS: u32 = 1000;
 
 /// Reads a range of keys page by page.
 pub(super) struct Pages {
@@ -121,8 +121,8 @@ pub(super) fn delete_keys(
     keys: Keys<'_>,
     deleted: &mut u64,
 ) -> Result<Revision, CommandError> {
-    let request = encode(&[Operation::Delete { keys, limit: DELETE_BATCH, previous: false }]);
-    let request = request.expect("one operation is a request");
+    let request = encode(&[Operation::Delete { keys, limit: DELETE_BATCH_KEYS, previous: false }]);
+    let request = request.expect("one operation is a valid request");
     loop {
         let answer = connection.ask(Access::Write, request.clone())?;
         let (count, more) = deleted_in(&answer.reply)?;
@@ -138,7 +138,7 @@ pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
         // A delete reply is too large for the reply cache only if it includes a continuation key. So the request must
         // have reached its limit.
-        return Ok((DELETE_BATCH.into(), true));
+        return Ok((DELETE_BATCH_KEYS.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use expect_test::{Expect, expect};
 use iosdb_core::{
     Index, Time,
-    service::{Applied, BRIEF_MAX, Service},
+    service::{ApplyContext, BRIEF_REPLY_MAX, Service},
 };
 use iosdb_store::Store;
 use lists::Listing;
@@ -19,7 +19,7 @@ fn reply(request: &[u8]) -> Answer {
     for request in puts.iter().map(|put| encode(&[*put]).unwrap()).chain([Bytes::copy_from_slice(request)]) {
         reply.clear();
         store.apply(
-            &Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() },
+            &ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() },
             &request,
             &mut reply,
         );
@@ -115,7 +115,7 @@ fn simple_format_matches_the_interactive_client() {
     "#]],
     );
     check(
-        &KvCommand::Count { beginning: None, prefix: Prefix::default(), at: None },
+        &KvCommand::Count { prefix_argument: None, prefix: Prefix::default(), at: None },
         SIMPLE,
         expect![[r#"
         2
@@ -293,7 +293,7 @@ fn tables_have_a_heading() {
         "#]],
     );
     check(
-        &KvCommand::Count { beginning: None, prefix: Prefix::default(), at: None },
+        &KvCommand::Count { prefix_argument: None, prefix: Prefix::default(), at: None },
         TABLE,
         expect![[r#"
         COUNT
@@ -317,20 +317,20 @@ fn delete_continues_and_counts_after_lost_results() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
-        let applied = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let applied = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         store.apply(&applied, &encode(&[operation]).unwrap(), &mut reply);
-        store.abridge(&reply, &mut brief);
+        store.write_brief_reply(&reply, &mut brief);
         (reply, brief)
     };
-    for number in 0..=lists::DELETE_BATCH {
+    for number in 0..=lists::DELETE_BATCH_KEYS {
         execute(Operation::put(format!("a key that is long enough {number}").as_bytes(), b""));
     }
-    let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETE_BATCH, previous: false };
+    let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETE_BATCH_KEYS, previous: false };
     let (reply, brief) = execute(delete);
-    assert!(reply.len() > BRIEF_MAX, "the cluster may keep only the brief form");
+    assert!(reply.len() > BRIEF_REPLY_MAX, "the cluster may keep only the brief form");
     assert_eq!(lists::deleted_in(&reply), Ok((1000, true)));
     assert_eq!(lists::deleted_in(&brief), Ok((1000, true)));
     let (reply, _) = execute(delete);
-    assert!(reply.len() <= BRIEF_MAX, "the cluster keeps the last reply unabridged");
+    assert!(reply.len() <= BRIEF_REPLY_MAX, "the cluster keeps the last reply in full");
     assert_eq!(lists::deleted_in(&reply), Ok((1, false)));
 }

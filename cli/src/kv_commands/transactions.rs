@@ -40,7 +40,7 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
 
 /// Whether the conditions of a transaction held. True for other operations, which have no conditions.
 fn conditions_held(outcome: &OperationReply<'_>) -> bool {
-    !matches!(outcome, OperationReply::Branch { held: false, .. })
+    !matches!(outcome, OperationReply::Branch { succeeded: false, .. })
 }
 
 /// The result of one operation as JSON.
@@ -54,9 +54,9 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::Written { .. } => json!({"written": true}),
         OperationReply::Deleted(found) => json!({"deleted": found.count}),
         OperationReply::Number(number) => json!({"value": number}),
-        OperationReply::Named(key) => bytes_object("created_key", key),
-        OperationReply::Branch { held, outcomes } => {
-            json!({"held": held, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
+        OperationReply::CreatedKey(key) => bytes_object("created_key", key),
+        OperationReply::Branch { succeeded, outcomes } => {
+            json!({"held": succeeded, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
         }
         OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
         OperationReply::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),

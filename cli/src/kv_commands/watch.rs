@@ -20,7 +20,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     let mut end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
         (Some(key), _) => Keys::One(key.as_bytes()),
-        (None, prefix) => Keys::with_prefix(arguments.flag.required(prefix.as_ref())?, b"", &mut end),
+        (None, prefix) => Keys::with_prefix(arguments.prefix_flag.required(prefix.as_ref())?, b"", &mut end),
     };
     // As in etcd, revision 0 means that the watch starts now.
     let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
@@ -97,7 +97,7 @@ fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Res
     }
     Ok(match event {
         Some(WatchEvent::Events { watch, payload, .. }) => {
-            client.consumed(watch, payload.len());
+            client.add_watch_credit(watch, payload.len());
             Ok(payload)
         }
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),

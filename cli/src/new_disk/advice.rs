@@ -23,7 +23,7 @@ enum Leftovers {
 }
 
 /// Lines to append to the error of a member that fails to start, if a new disk would help.
-pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let leftovers = match error {
         ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
         ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_member_file(found) => Leftovers::Files,
@@ -35,13 +35,15 @@ pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeComma
 
 /// Whether this error means damage that cannot be repaired from the other members.
 fn is_beyond_repair(error: &OpenError) -> bool {
-    use JournalError::{ForeignSegment, Identity, IdentityMissing, IdentityOutdated, IdentityUnreadable, Retired};
+    use JournalError::{
+        ForeignSegment, IdentityMissing, IdentityOutdated, IdentityReadFailed, IdentityUnreadable, Retired,
+    };
     match error {
         OpenError::Journal(error) => {
             matches!(
                 error,
                 ForeignSegment { .. }
-                    | Identity(_)
+                    | IdentityReadFailed(_)
                     | IdentityMissing
                     | IdentityOutdated
                     | IdentityUnreadable { .. }
@@ -58,8 +60,8 @@ fn is_member_file(found: &str) -> bool {
     found.starts_with("log/") || found.starts_with("snap/")
 }
 
-/// Like [`after_start`], for a member that was fenced.
-pub fn after_fence(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+/// Like [`for_start_error`], for a member that was fenced.
+pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     match fault {
         Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
         | Fault::Disk { .. }

@@ -91,7 +91,7 @@ pub struct NewDisk {
     /// The address at which this process listens for clients.
     address: String,
     data: PathBuf,
-    wait: VoteCondition,
+    condition: VoteCondition,
 }
 
 /// What a new disk waits for before it becomes a voter.
@@ -107,17 +107,23 @@ enum VoteCondition {
 impl NewDisk {
     /// Returns `None` if the directory took part in bootstrapping its cluster, or has already become a voter.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
-        let wait = match file.replace {
+        let condition = match file.replace {
             _ if serve.replace => VoteCondition::CaughtUp,
             Replace::Auto => VoteCondition::Silence(file.replace_after),
             Replace::Manual => VoteCondition::Operator,
         };
         let address = file.member(id).expect("checked by the caller").client_listen_address().clone();
-        Directory::is_joining(data).then(|| Self { global: global.clone(), id, address, data: data.to_owned(), wait })
+        Directory::is_joining(data).then(|| Self {
+            global: global.clone(),
+            id,
+            address,
+            data: data.to_owned(),
+            condition,
+        })
     }
 
     /// Waits for the [`VoteCondition`], asks to make this disk a voter, and returns once it is one.
-    pub fn get_vote(self) {
+    pub fn become_voter(self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {
             pause(POLL_INTERVAL);
@@ -128,17 +134,17 @@ impl NewDisk {
                 Role::Learner => {}
                 _ => break,
             }
-            let result = match self.wait {
+            let result = match self.condition {
                 _ if !own_status.members.contains(&self.id) => {
                     Err(format!("{} is not a member; `ios member add {}` adds it", self.id, self.id.0))
                 }
                 VoteCondition::Operator => continue,
-                VoteCondition::CaughtUp => self.ask_for_vote(),
+                VoteCondition::CaughtUp => self.request_promotion(),
                 VoteCondition::Silence(timeout) => {
                     let silence_check = self
                         .observe(&own_status)
                         .and_then(|observation| silence.check(observation, clock.now(), timeout));
-                    silence_check.and_then(|()| self.ask_for_vote())
+                    silence_check.and_then(|()| self.request_promotion())
                 }
             };
             if let Err(why) = result {
@@ -146,11 +152,11 @@ impl NewDisk {
             }
         }
         if let Err(error) = Directory::end_joining(&self.data) {
-            tracing::warn!("this disk votes, but is still marked as a new one: {error}");
+            tracing::warn!("this disk is a voter, but its directory is still marked as joining: {error}");
         }
     }
 
-    fn ask_for_vote(&self) -> Result<(), String> {
+    fn request_promotion(&self) -> Result<(), String> {
         let replacement = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
         let changed = edit(&self.global, &replacement, false).map_err(|error| error.message)?;
         tracing::info!("{}", describe(&replacement, &changed).concat());

@@ -10,7 +10,7 @@ use iosdb_core::{
 };
 
 /// The timer restarts if two observations are further apart than this, for example after this machine was suspended.
-const GAP_MAX: Span = Span::secs(30);
+const OBSERVATION_GAP_MAX: Span = Span::secs(30);
 
 /// The state of the old disk at one moment, as reported by the other members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,20 +44,20 @@ impl Observation {
 #[derive(Default)]
 pub struct Silence {
     /// The times of the first and the latest observation in the current unbroken series of [`Observation::Silent`].
-    observed: Option<(Time, Time)>,
+    silent_period: Option<(Time, Time)>,
 }
 
 impl Silence {
     /// Records an observation. Succeeds once the silence has lasted for `timeout`. Until then, the error gives the
     /// reason to keep waiting.
     pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
-        let series = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
+        let series = self.silent_period.take().filter(|(_, latest)| now.since(*latest) <= OBSERVATION_GAP_MAX);
         match observation {
             Observation::ConnectedTo(other) => Err(format!("the old disk is connected to {other}")),
             Observation::NoQuorum => Err("no quorum of the other members answers; see `ios doctor`".to_owned()),
             Observation::Silent => {
                 let first = series.map_or(now, |(first, _)| first);
-                self.observed = Some((first, now));
+                self.silent_period = Some((first, now));
                 let reason = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
                 if now.since(first) >= timeout { Ok(()) } else { Err(reason()) }
             }

@@ -1,6 +1,6 @@
 //! The advice of `ios doctor` for a cluster that has permanently lost its quorum.
 
-use super::names;
+use super::member_names;
 use crate::{
     cluster::in_force,
     diagnosis::Finding,
@@ -43,16 +43,19 @@ fn recover_from_others(gone: NodeSet, members: &[PolledMember]) -> Finding {
     let mut commands: Vec<String> = survivors.iter().zip(&disks).map(seal).collect();
     commands.push(format!("{program} recover build {} --to recovered.ios --config {config}", disks.join(" ")));
     let remote_machines: Vec<&str> =
-        survivors.iter().filter(|start| !start.is_here).map(|start| start.launch.machine.as_str()).collect();
+        survivors.iter().filter(|start| !start.is_local).map(|start| start.launch.machine.as_str()).collect();
     let copy_advice = match remote_machines.join(", ").as_str() {
         "" => String::new(),
-        machines => format!(" Seal those of {machines} there, and copy them to one machine for the last command."),
+        machines => format!(" Seal each remote disk on its machine ({machines}), then copy all disks to one machine."),
     };
     Finding {
         name: iosdb_server::conditions::NO_LEADER.name,
         member: None,
         is_current: true,
-        description: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),
+        description: format!(
+            "nothing is committed: the data of {} is gone, and the rest are not a quorum",
+            member_names(gone)
+        ),
         next_step: format!(
             "if that data cannot be brought back, make a new cluster from the disks that are left.{copy_advice} Each \
              command says what comes next"
@@ -70,10 +73,10 @@ mod tests {
     #[test]
     fn surviving_disks_are_sealed_on_their_machines() {
         let mut members = [silent(0), member(1, |_| ())];
-        members[1].start.as_mut().unwrap().is_here = false;
+        members[1].start.as_mut().unwrap().is_local = false;
         let finding = recover_from_others(NodeSet::only(NodeId(0)), &members);
         assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
-        assert!(finding.next_step.contains("Seal those of here there, and copy them"), "{finding:?}");
+        assert!(finding.next_step.contains("on its machine (here), then copy all disks"), "{finding:?}");
         let [seal, build] = &finding.commands[..] else { panic!("{finding:?}") };
         assert!(
             seal.starts_with("kill 101 && ") && seal.ends_with(" recover seal /d/n1 --config /c/ios.toml"),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Recover {
-    /// Promise that a stopped member never votes again, so that a new cluster can begin with its data
+    /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///
     /// The data directory keeps its content, but no member starts with it any more. This cannot be undone.
     #[command(before_help = "Example:\n  ios recover seal /var/lib/ios --config ios.toml")]
@@ -15,7 +15,7 @@ pub enum Recover {
         /// Data directory of the member
         data: PathBuf,
     },
-    /// Show what the disks that are left hold, and whether acknowledged writes are missing. Changes nothing
+    /// Show what the surviving disks hold, and whether acknowledged writes are missing. Changes nothing
     #[command(before_help = "Example:\n  ios recover show /var/lib/ios n2/ --config ios.toml")]
     Show {
         /// Data directories of stopped members
@@ -24,7 +24,7 @@ pub enum Recover {
     },
     /// Write the state of the cluster to a file, with which `ios restore` bootstraps a new cluster
     ///
-    /// If acknowledged writes may be missing, the command says so, writes nothing, and prints how to go on.
+    /// If acknowledged writes may be missing, the command says so, writes nothing, and prints how to continue.
     #[command(before_help = "Examples:\n  ios recover build /var/lib/ios --to recovered.ios --config ios.toml\n  \
                              ios recover build /var/lib/ios --to recovered.ios --config ios.toml --accept-loss \
                              --dead n0,n2")]
@@ -33,13 +33,13 @@ pub enum Recover {
 
 #[derive(Args, Clone, Debug)]
 pub struct Build {
-    /// Sealed data directories: of all members that are left, because each may hold writes that the others lack
+    /// Sealed data directories of all surviving members. Each may hold writes that the others lack
     #[arg(required = true)]
     pub data: Vec<PathBuf>,
     /// The file to write. It has the format of a backup
     #[arg(long, value_name = "FILE")]
     pub to: PathBuf,
-    /// Go on although acknowledged writes may be missing
+    /// Continue even though acknowledged writes may be missing
     #[arg(long)]
     pub accept_loss: bool,
     /// All members whose disks are lost for good, such as n0,n2. If one of them comes back, there are two clusters

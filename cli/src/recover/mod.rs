@@ -68,7 +68,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,
     }
-    notice("when the disks of all members that are left are sealed, name them all in one command:");
+    notice("once all surviving disks are sealed, pass them all to one command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
 }
@@ -86,7 +86,7 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
         "nothing was done: the cluster of {} has the members {}, which may still run. Give --config a file with a \
          [[member]] for each of them",
         identity.node,
-        names(unlisted)
+        member_names(unlisted)
     );
     Err(CommandError::new(Exit::Usage, message))
 }
@@ -118,12 +118,14 @@ struct Disks {
     objects: Vec<Value>,
     recovery: Recovery<Store>,
     cluster: ClusterId,
-    first: NodeId,
+    /// The member whose disk is given first on the command line.
+    first_member: NodeId,
     /// Members whose disks are missing.
     missing: NodeSet,
+    /// Whether the disks are certain to hold every acknowledged write.
     is_whole: bool,
     /// The time of the most recent write to any of the disks, in Unix nanoseconds.
-    written: Option<u64>,
+    last_written: Option<u64>,
 }
 
 impl Disks {
@@ -138,7 +140,7 @@ impl Disks {
             let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
-                    error.message += ". Name the configuration file of the cluster with --config";
+                    error.message += ". Give the configuration file of the cluster with --config";
                 }
                 error
             })?;
@@ -154,9 +156,9 @@ impl Disks {
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
-        let (missing, is_whole) = (recovery.missing(), recovery.is_whole());
+        let (missing, is_whole) = (recovery.missing(), recovery.is_complete());
         let cluster = recovery.cluster().expect("at least one disk was added");
-        Ok(Self { rows, objects, recovery, cluster, first: nodes[0], missing, is_whole, written: last_written })
+        Ok(Self { rows, objects, recovery, cluster, first_member: nodes[0], missing, is_whole, last_written })
     }
 
     fn text(&self) -> String {
@@ -175,11 +177,12 @@ impl Disks {
                 .to_owned();
         }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
-        let why = match names(self.missing).as_str() {
+        let why = match member_names(self.missing).as_str() {
             "" => "these disks are damaged".to_owned(),
-            missing => format!("the disks of {missing} are not here"),
+            missing => format!("the disks of {missing} were not given"),
         };
-        let lost_writes = self.written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
+        let lost_writes =
+            self.last_written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
         format!(
             "acknowledged writes may be missing, because {why}. If you can still read a disk, add it\neverything up to \
              index {certain_index} is certain{lost_writes}"
@@ -199,7 +202,7 @@ fn row(path: &Path, disk: &SurvivingDisk<Store>, written: Option<u64>) -> Vec<St
 }
 
 /// Member names separated by commas, for use in a sentence or an option.
-fn names(nodes: NodeSet) -> String {
+fn member_names(nodes: NodeSet) -> String {
     nodes.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",")
 }
 
@@ -219,7 +222,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
             return Err(data_loss_error(global, arguments, disks.missing));
         }
         ensure_cluster_is_down(global, disks.cluster)?;
-        disks.recovery.give_up(dead);
+        disks.recovery.declare_lost(dead);
         while disks.recovery.execute_next().is_some() {}
         // Replaying more of the log can reach a later epoch, which has other voters whose disks are missing too.
         let also_missing = disks.recovery.missing();
@@ -231,7 +234,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         let command = format!("{} recover seal DIRECTORY", program());
         CommandError::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
     })?;
-    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first), &mut state, &history)?;
+    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first_member), &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
         true => target.print(&report.to_string())?,
@@ -248,9 +251,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// The error for possible data loss. Nothing is written until the operator has named every member whose disk is lost.
+/// The error for possible data loss. Nothing is written until the operator has listed every member whose disk is lost.
 fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
-    let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", names(missing)) };
+    let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
         "nothing was written. If the missing disks are lost for good, go on without them. Should one of these members \
          come back, there are two clusters:\n  {} --accept-loss{dead}",
@@ -266,8 +269,8 @@ fn ensure_cluster_is_down(global: &Global, cluster: ClusterId) -> Result<(), Com
         // A hung member accepts connections without answering, so that counts as running too.
         if is_of_cluster || member.answer.is_err() && member.is_connected {
             let message = format!(
-                "nothing was written: {} at {} still runs. Stop it, seal its disk and add it: then less is lost, or \
-                 nothing",
+                "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \
+                 or avoids the loss",
                 member.node.map_or("a process".to_owned(), |node| node.to_string()),
                 member.endpoint
             );

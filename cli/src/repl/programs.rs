@@ -59,7 +59,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let root = Arguments::command();
     let name = root.find_subcommand(&first).map(clap::Command::get_name);
     let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
-    if !is_verb && name.is_none() && !spellings::is_listed(first.as_bytes()) && !first.starts_with('-') {
+    if !is_verb && name.is_none() && !spellings::is_foreign_command(first.as_bytes()) && !first.starts_with('-') {
         let suggestion =
             closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
         let why = InvalidCommand(format!("there is no {first:?}; {suggestion}`help` lists the commands"));
@@ -95,7 +95,7 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
 /// A command-line error with its tips on one line, without the usage text: in a pipe, each input line gets one answer.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        return InvalidCommand("another word must follow; add --help to list them".to_owned()).to_string();
+        return InvalidCommand("a subcommand is missing; add --help to list the subcommands".to_owned()).to_string();
     }
     let text = error.to_string();
     let parts = text.trim_start_matches("error: ").split("\n\n");
@@ -124,7 +124,7 @@ impl Interrupts {
 }
 
 impl Program {
-    /// Runs the command against the cluster of the interactive client, unless its own options name another one.
+    /// Runs the command against the cluster of the interactive client, unless its own options select another one.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
         let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
@@ -143,7 +143,7 @@ impl Program {
         };
         let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
         // The read mode is not passed to `txn`, because a transaction that writes would refuse it.
-        let reads = self.command.reads() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
+        let reads = self.command.accepts_read_mode() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
         let all: [(&[&str], Option<OsString>); 6] = [
             (&["--config"], global.config.clone().map(Into::into)),
             (&["--endpoints", "--config"], endpoints.map(Into::into)),
@@ -163,7 +163,7 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
     let is_long_running =
         matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
-    match children::code(status) {
+    match children::exit_code(status) {
         0 => Exit::Ok,
         // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,

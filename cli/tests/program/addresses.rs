@@ -1,8 +1,8 @@
 //! Addresses and ids are validated before they are accepted, and errors report the real cause instead of timing out.
 
 use crate::{
-    bad_input::check_refusal,
-    fixture::{Cluster, TIMEOUT, code_and_text, eventually, own_address},
+    bad_input::assert_command_refused,
+    fixture::{Cluster, TIMEOUT, code_and_text, eventually, unique_loopback_address},
 };
 use std::{fs, time::Instant};
 
@@ -26,14 +26,14 @@ fn malformed_endpoint_is_refused() {
     let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", "nowhere.invalid:1"]));
     assert!(!text.contains("uncategorized"), "{text}");
     cluster.edit_config(|text| text.replace("client = \"", "client = \"http://"));
-    check_refusal(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
+    assert_command_refused(&mut cluster.command(&["status"]), 2, &["ios.toml", "without a scheme"]);
 }
 
 #[test]
 fn wrong_port_is_reported_before_the_timeout() {
     let mut cluster = Cluster::prepare(1, "");
     let metrics = std::net::SocketAddr::from((cluster.addresses[0], 7500));
-    cluster.start_member_after(0, &format!("export IOS_METRICS={metrics}"));
+    cluster.start_member_with_setup(0, &format!("export IOS_METRICS={metrics}"));
     cluster.ios(&["put", "a", "1"]);
     let ports = [(cluster.peer_address(0), "the `peer` port"), (metrics, "a `metrics` address")];
     for (address, cause) in ports {
@@ -71,7 +71,7 @@ fn id_is_required_if_the_configuration_lists_several_members() {
     let data = cluster.root.path().join("new");
     for command in [&["init"][..], &["serve", "--init"], &["restore", "any.backup"]] {
         let words = ["--id is missing", "has the address of n1", " --id 1"];
-        check_refusal(cluster.command(command).arg("--data").arg(&data), 2, &words);
+        assert_command_refused(cluster.command(command).arg("--data").arg(&data), 2, &words);
         assert!(!fs::exists(&data).unwrap());
     }
     let (code, text) = code_and_text(cluster.command(&["init", "--id", "0"]).arg("--data").arg(&data));
@@ -93,7 +93,7 @@ fn move_to_an_unusable_address_is_refused() {
         ("--client", other.client_address(0).to_string(), "another cluster"),
         ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
     ] {
-        check_refusal(&mut cluster.command(&["member", "move", "1", port, &address]), 4, &[cause, "--force"]);
+        assert_command_refused(&mut cluster.command(&["member", "move", "1", port, &address]), 4, &[cause, "--force"]);
     }
     assert_eq!(cluster.ios(&["cluster", "show"]), before);
     assert!(cluster.ios(&["member", "move", "1", "--etcd", "nowhere.invalid:1", "--force"]).contains("nowhere"));
@@ -104,11 +104,11 @@ fn member_is_not_added_with_an_unreachable_address() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["health", "--wait"]);
     let new = cluster.add_machine();
-    let (actual, advertised) = (cluster.client_address(new).to_string(), format!("{}:7200", own_address()));
+    let (actual, advertised) = (cluster.client_address(new).to_string(), format!("{}:7200", unique_loopback_address()));
     cluster.edit_config(|text| text.replace(&actual, &advertised));
     cluster.start_new_disk(new, &["--listen-client", &actual]);
     eventually("the disk has joined", || cluster.log(new).contains("joined the cluster"));
     assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
-    check_refusal(&mut add, 4, &[&advertised, "nothing listens there"]);
+    assert_command_refused(&mut add, 4, &[&advertised, "nothing listens there"]);
 }

@@ -6,9 +6,9 @@ use crate::{
         Cluster, IOS, eventually,
         http::get,
         members::{listed, voters},
-        own_address, shell,
+        shell, unique_loopback_address,
     },
-    lost_disks::{commits_with, lose_follower},
+    lost_disks::{assert_both_vote, lose_follower},
     members::disks,
 };
 use std::{
@@ -33,7 +33,7 @@ fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     await_log(&cluster, lost, "which may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(3));
     eventually("it is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
-    commits_with(&mut cluster, lost, leader);
+    assert_both_vote(&mut cluster, lost, leader);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     fs::rename(&unmounted, cluster.data(away)).unwrap();
     cluster.start_member(away);
     eventually("the old disk is back", || disks(&cluster.ios(&["member", "ls"])) == before);
-    commits_with(&mut cluster, away, leader);
+    assert_both_vote(&mut cluster, away, leader);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn replacement_resumes_after_a_restart_only_with_a_quorum() {
     await_log(&cluster, lost, "the old disk must stay silent");
     cluster.kill(lost);
     cluster.kill(third);
-    cluster.start_member_after(lost, REPLACE_AFTER_2S);
+    cluster.start_member_with_setup(lost, REPLACE_AFTER_2S);
     await_log(&cluster, lost, "no quorum of the other members answers");
     let started = Instant::now();
     cluster.start_member(third);
@@ -81,7 +81,7 @@ fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let cluster = Cluster::start(3, AUTO);
     cluster.ios(&["health"]);
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
-    let (config, host) = (cluster.config(), own_address());
+    let (config, host) = (cluster.config(), unique_loopback_address());
     let (config, dir) = (config.display(), data.display());
     // The second process gets its own addresses, as on another machine, because a waiting member answers probes there.
     let listen = format!("--listen-client {host}:7200 --http {host}:7300");

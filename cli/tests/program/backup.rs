@@ -1,7 +1,7 @@
 //! `ios backup` and `ios restore` with real members and files.
 
 use crate::{
-    claims::Running,
+    claims::RunningCommand,
     fixture::{
         Cluster, IOS, assert_success,
         backups::{blank, delete_a_secret, has_no_secret, restored},
@@ -86,7 +86,8 @@ fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let mut watches = [&["watch", "a"][..], &["watch", "a", "--exec", "true"]].map(|it| Running::start(&cluster, it));
+    let mut watches =
+        [&["watch", "a"][..], &["watch", "a", "--exec", "true"]].map(|it| RunningCommand::start(&cluster, it));
     watches.iter().for_each(|watch| watch.wait_for_notice("watching from"));
     (0..3).for_each(|id| cluster.kill(id));
     for id in 0..3 {
@@ -539,7 +540,7 @@ fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_rest
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo held >&2; exec sleep 100"]);
+    let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo held >&2; exec sleep 100"]);
     holder.wait_for_notice("held");
     let service = "trap 'echo stopped >&2; exit' TERM; echo started >&2; sleep 100 & wait";
     let mut waiting = [
@@ -548,7 +549,8 @@ fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_rest
         (&["register", "web", "here", "--ttl", "3s", "--", "sh", "-c", service], "started"),
     ]
     .map(|(arguments, notice)| {
-        let running = Running::start(&cluster, &[&arguments[..1], &["--timeout", "3s"], &arguments[1..]].concat());
+        let running =
+            RunningCommand::start(&cluster, &[&arguments[..1], &["--timeout", "3s"], &arguments[1..]].concat());
         running.wait_for_notice(notice);
         running
     });

@@ -1,9 +1,9 @@
 //! Bad input from operators or from the network causes a clear error or a closed connection. No member crashes.
 
-use crate::fixture::{Cluster, IOS, clean, eventually, own_address};
+use crate::fixture::{Cluster, IOS, clean, eventually, unique_loopback_address};
 use iosdb_core::{
     ClusterId, NodeId,
-    message::{Admin, Body, ClientRequest, ClientResponse, ClusterFacts, PeerMessage},
+    message::{Admin, Body, ClientRequest, ClientResponse, ClusterInfo, PeerMessage},
     wire::{Encoder, FrameReader, Framed, SmallPayloads},
 };
 use std::{
@@ -21,10 +21,10 @@ use std::{
 fn assert_refused(arguments: &[&str], code: i32, words: &[&str]) {
     let mut command = Command::new(IOS);
     clean(&mut command);
-    check_refusal(command.args(arguments), code, words);
+    assert_command_refused(command.args(arguments), code, words);
 }
 
-pub fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
+pub fn assert_command_refused(command: &mut Command, code: i32, words: &[&str]) {
     let output = command.output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     let errors: Vec<&str> = stderr.lines().filter(|line| line.starts_with("ios: ")).collect();
@@ -37,7 +37,7 @@ pub fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
 
 /// Writes a configuration with one member, on addresses that no other test uses.
 fn write_config(directory: &Path, settings: &str) -> String {
-    let (peer, client) = (own_address(), own_address());
+    let (peer, client) = (unique_loopback_address(), unique_loopback_address());
     let member = format!("[[member]]\nid = 0\npeer = \"{peer}:7100\"\nclient = \"{client}:7200\"\n");
     let path = directory.join("ios.toml");
     fs::write(&path, format!("{settings}\n{member}")).unwrap();
@@ -54,7 +54,7 @@ fn a_local_cluster_of_too_many_members_is_refused() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_line_and_a_suggestion() {
+fn an_unknown_key_is_reported_with_its_line_and_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
     let config = write_config(directory.path(), "[cluster]\nwindw = 3");
     for command in ["serve", "init", "status"] {
@@ -144,10 +144,10 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
         command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data));
         command
     };
-    check_refusal(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
+    assert_command_refused(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
     let other = cluster.root.path().join("other.toml");
     fs::write(&other, format!("[cluster]\nwindow = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
-    check_refusal(&mut serve(&other, "0", 0), 10, &["configuration"]);
+    assert_command_refused(&mut serve(&other, "0", 0), 10, &["configuration"]);
     assert_refused(
         &[
             "init",
@@ -174,11 +174,11 @@ fn an_unreadable_data_directory_is_refused() {
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o000)).unwrap();
     // This check is skipped for root, which can read every directory.
     if fs::read_dir(cluster.data(0)).is_err() {
-        check_refusal(&mut serve(), 2, &["cannot read data directory", "permission"]);
+        assert_command_refused(&mut serve(), 2, &["cannot read data directory", "permission"]);
     }
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(cluster.data(0).join("identity"), [0x5a; 100]).unwrap();
-    check_refusal(&mut serve(), 10, &["identity"]);
+    assert_command_refused(&mut serve(), 10, &["identity"]);
 }
 
 #[test]
@@ -187,14 +187,14 @@ fn a_second_process_on_one_directory_and_a_port_in_use_are_refused() {
     cluster.leader();
     let data = cluster.data(0).display().to_string();
     let mut second = cluster.command(&["serve", "--data", &data]);
-    check_refusal(&mut second, 2, &["in use by another process (pid ", "Stop that one first: kill "]);
+    assert_command_refused(&mut second, 2, &["in use by another process (pid ", "Stop that one first: kill "]);
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
 
     cluster.kill(0);
     for address in [cluster.peer_address(0), cluster.client_address(0)] {
         let _occupant = TcpListener::bind(address).unwrap();
         let mut serve = cluster.command(&["serve", "--data", &data]);
-        check_refusal(&mut serve, 1, &["the address is in use", &address.to_string(), "ss -ltnp"]);
+        assert_command_refused(&mut serve, 1, &["the address is in use", &address.to_string(), "ss -ltnp"]);
     }
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
@@ -227,7 +227,7 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     cluster.kill(wiped);
     fs::remove_dir_all(cluster.data(wiped)).unwrap();
     let mut serve = cluster.command(&["serve", "--init", "--id", &wiped.to_string()]);
-    check_refusal(
+    assert_command_refused(
         serve.arg("--data").arg(cluster.data(wiped)),
         10,
         &["was in this cluster before, with other data", "`--join HOST:PORT --replace`"],
@@ -239,7 +239,7 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
 /// that it left unanswered.
 fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
-    let cluster = Some(ClusterFacts { id: ClusterId(1), members: 3, quorum: 2 });
+    let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
     let mut other_requests = 0;
     for socket in listener.incoming().take(2) {
         let (mut socket, mut reader) = (socket.unwrap(), FrameReader::<ClientRequest>::default());

@@ -59,7 +59,7 @@ fn request_count_key_count_and_sizes_match_the_options() {
 }
 
 #[test]
-fn watches_and_leases_are_held_beside_the_load() {
+fn watches_and_leases_run_alongside_the_load() {
     let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
     let beside = &run["beside"];
@@ -145,8 +145,8 @@ fn csv_files_have_the_prototypes_columns_and_are_appended_to() {
     let mut numbers = Vec::new();
     for line in &table("latency.csv")[..50] {
         let fields: Vec<&str> = line.split(',').collect();
-        let [begun, number, latency, tries, readonly] = fields[..] else { panic!("{line}") };
-        assert!(begun.parse::<u64>().unwrap() > 1_700_000_000_000_000_000, "nanoseconds since 1970: {line}");
+        let [started_at_ns, number, latency, tries, readonly] = fields[..] else { panic!("{line}") };
+        assert!(started_at_ns.parse::<u64>().unwrap() > 1_700_000_000_000_000_000, "nanoseconds since 1970: {line}");
         assert!(latency.parse::<u64>().unwrap() > 1000 && tries == "1", "{line}");
         assert!(["true", "false"].contains(&readonly), "{line}");
         numbers.push(number.parse::<u64>().unwrap());

@@ -1,7 +1,7 @@
 //! The lifetime of child processes: none outlives its lock, or the `ios` command that started it.
 
 use crate::{
-    claims::{Running, command, one_member, outcome, wait_for_lines},
+    claims::{RunningCommand, command, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, assert_success, clean, eventually, setsid},
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -40,13 +40,13 @@ fn child_of(parent: Pid) -> Pid {
 }
 
 /// Injects `fault` into the holder of a lock, and checks that all its jobs have ended when the next holder starts.
-fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
+fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &RunningCommand)) -> (Cluster, RunningCommand) {
     let (mut cluster, _) = one_member();
     let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid());
-    let holder = Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
+    let holder = RunningCommand::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
     wait_for_pids(&cluster, 4);
     let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
-    let mut next = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
+    let mut next = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
     next.wait_for_notice("waiting");
     fault(&mut cluster, &holder);
     assert_eq!(next.exit_code(), Some(0), "a job still runs after the next holder has started");
@@ -55,7 +55,7 @@ fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluste
 
 #[test]
 fn descendants_end_before_the_lock_is_released() {
-    let end = |cluster: &mut Cluster, _: &Running| fs::write(cluster.root.path().join("end"), "").unwrap();
+    let end = |cluster: &mut Cluster, _: &RunningCommand| fs::write(cluster.root.path().join("end"), "").unwrap();
     let (_cluster, mut holder) = assert_no_job_survives(end);
     assert_eq!(holder.exit_code(), Some(0));
     assert!(holder.stderr().contains("ending what it has left running"));
@@ -85,7 +85,7 @@ fn descendants_end_when_the_holder_is_suspended() {
 
 #[test]
 fn descendants_end_when_the_guard_is_killed() {
-    let kill = |_: &mut Cluster, holder: &Running| kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
+    let kill = |_: &mut Cluster, holder: &RunningCommand| kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
     assert_eq!(assert_no_job_survives(kill).1.exit_code(), Some(128 + 9));
 }
 
@@ -93,7 +93,7 @@ fn descendants_end_when_the_guard_is_killed() {
 fn the_command_ends_when_holder_and_guard_are_killed_together() {
     let (cluster, _) = one_member();
     let holder =
-        Running::start(&cluster, &["lock", "job", "--", setsid(), "sh", "-c", "echo $$ > pids; exec sleep 60"]);
+        RunningCommand::start(&cluster, &["lock", "job", "--", setsid(), "sh", "-c", "echo $$ > pids; exec sleep 60"]);
     let job = wait_for_pids(&cluster, 1)[0];
     holder.signal(Signal::STOP);
     kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
@@ -105,8 +105,10 @@ fn the_command_ends_when_holder_and_guard_are_killed_together() {
 fn unrefreshed_lock_sends_sigterm_and_fails() {
     let (mut cluster, _) = one_member();
     let script = "trap 'echo > terminated; exit 0' TERM; echo > held; sleep 60 & wait";
-    let mut holder =
-        Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--timeout", "200ms", "--", "sh", "-c", script]);
+    let mut holder = RunningCommand::start(
+        &cluster,
+        &["lock", "job", "--ttl", "3s", "--timeout", "200ms", "--", "sh", "-c", script],
+    );
     wait_for_lines(&cluster, "held", 1);
     cluster.kill(0);
     assert_eq!(holder.exit_code(), Some(10));
@@ -124,7 +126,7 @@ fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
     assert_success(&cc.output().unwrap());
     let mut lock = command(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", "sleep 60 & echo $! > pids"]);
     let mut holder =
-        Running::spawn(lock.env("LD_PRELOAD", cluster.root.path().join("refuse.so")).stdout(Stdio::null()));
+        RunningCommand::spawn(lock.env("LD_PRELOAD", cluster.root.path().join("refuse.so")).stdout(Stdio::null()));
     let job = wait_for_pids(&cluster, 1)[0];
     holder.wait_for_notice(&format!("keeping the lock, because this still runs after SIGKILL: sleep (pid {job})"));
     assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 9);
@@ -134,7 +136,7 @@ fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
 }
 
 #[test]
-fn a_command_that_cannot_run_is_an_error_before_the_wait() {
+fn unrunnable_command_fails_before_waiting_for_the_lock() {
     // No member is running, so a command that started to wait would never end.
     let cluster = Cluster::prepare(1, "");
     let root = cluster.root.path();
@@ -158,7 +160,7 @@ fn a_command_that_cannot_run_is_an_error_before_the_wait() {
 #[test]
 fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
     let (cluster, _) = one_member();
-    let holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
+    let holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     let (program, directory) = (cluster.root.path().join("ios"), cluster.root.path().join("release"));
     copy_program(&program);
@@ -166,7 +168,7 @@ fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
     let mut standby = Command::new(&program);
     clean(&mut standby);
     standby.args(command(&cluster, &["lock", "job", "--", "touch", "led"]).get_args()).current_dir(&directory);
-    let mut standby = Running::spawn(&mut standby);
+    let mut standby = RunningCommand::spawn(&mut standby);
     standby.wait_for_notice("waiting");
     fs::remove_file(&program).unwrap();
     fs::write(&program, "another version").unwrap();
@@ -189,7 +191,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
     for signal in [Signal::TERM, Signal::KILL] {
         let _ = fs::remove_file(cluster.root.path().join("pids"));
         let script = "timeout 60 sh -c 'echo $$ >> pids; exec sleep 60' & [ $IOS_EVENT = start ] || wait";
-        let mut watch = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
+        let mut watch = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", script]);
         wait_for_pids(&cluster, 1);
         cluster.ios(&["put", "conf/a", "1"]);
         let [service, job] = wait_for_pids(&cluster, 2)[..] else { panic!("expected two runs") };
@@ -205,7 +207,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
 fn a_command_of_the_interactive_client_ends_with_the_client() {
     let (cluster, _) = one_member();
     fs::write(cluster.root.path().join("job"), "echo $$ > pids; exec sleep 60").unwrap();
-    let mut client = Running::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));
+    let mut client = RunningCommand::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));
     client.0.stdin.as_ref().unwrap().write_all(b"lock job -- sh job\n").unwrap();
     let job = wait_for_pids(&cluster, 1)[0];
     client.signal(Signal::KILL);

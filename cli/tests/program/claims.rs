@@ -10,9 +10,9 @@ use std::{
 };
 
 /// A running `ios` command. Dropping it kills the process.
-pub struct Running(pub Child, tempfile::NamedTempFile);
+pub struct RunningCommand(pub Child, tempfile::NamedTempFile);
 
-impl Running {
+impl RunningCommand {
     pub fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         Self::spawn(command(cluster, arguments).stdout(Stdio::null()))
     }
@@ -44,7 +44,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningCommand {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -63,7 +63,7 @@ pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
 
 /// Runs a command to completion, and returns its exit code and standard error.
 pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
-    let mut running = Running::start(cluster, arguments);
+    let mut running = RunningCommand::start(cluster, arguments);
     (running.exit_code().expect("the command is not killed by a signal"), running.stderr())
 }
 
@@ -100,7 +100,7 @@ fn a_command_under_a_lock_gets_its_token_and_returns_its_code() {
     assert!(token() < token());
     let shown = echo("IOS_LOCK_KEY");
     assert!(shown.starts_with("job/"), "{shown}");
-    assert_eq!(Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "exit 42"]).exit_code(), Some(42));
+    assert_eq!(RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "exit 42"]).exit_code(), Some(42));
     assert_eq!(cluster.ios(&["ls", "job/"]), "", "the lock leaves no key behind");
 }
 
@@ -110,7 +110,7 @@ fn command_of_a_dead_holder_ends_before_the_next_acquires() {
     for signal in [Signal::KILL, Signal::STOP] {
         let _ = fs::remove_file(&file);
         let write = format!("while :; do echo >> {}; sleep 0.01; done", file.display());
-        let holder = Running::start(&cluster, &["lock", "job", "--ttl", "1s", "--", "sh", "-c", &write]);
+        let holder = RunningCommand::start(&cluster, &["lock", "job", "--ttl", "1s", "--", "sh", "-c", &write]);
         eventually("the command runs", || file_size(&file) > 0);
         holder.signal(signal);
         let measure = format!("wc -c < {0}; sleep 0.3; wc -c < {0}", file.display());
@@ -124,20 +124,20 @@ fn command_of_a_dead_holder_ends_before_the_next_acquires() {
 fn lock_wait_times_out() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
-    let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
+    let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the lock is held", || file_size(&file) > 0);
-    assert_eq!(Running::start(&cluster, &["lock", "job", "--wait", "100ms", "--", "true"]).exit_code(), Some(9));
+    assert_eq!(RunningCommand::start(&cluster, &["lock", "job", "--wait", "100ms", "--", "true"]).exit_code(), Some(9));
     // The signal terminates the command, and the lock is released at once.
     holder.signal(Signal::TERM);
     assert_eq!(holder.exit_code(), Some(128 + 15));
-    assert_eq!(Running::start(&cluster, &["lock", "job", "--wait", "5s", "--", "true"]).exit_code(), Some(0));
+    assert_eq!(RunningCommand::start(&cluster, &["lock", "job", "--wait", "5s", "--", "true"]).exit_code(), Some(0));
 }
 
 #[test]
 fn sigterm_ends_a_suspended_command() {
     let (cluster, file) = one_member();
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
-    let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
+    let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the command is stopped", || {
         let process = fs::read_to_string(&file).unwrap_or_default();
         let state = fs::read_to_string(format!("/proc/{}/stat", process.trim())).unwrap_or_default();
@@ -152,23 +152,23 @@ fn sigterm_ends_a_suspended_command() {
 fn command_is_terminated_when_its_lock_is_lost() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
-    let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
+    let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the lock is held", || file_size(&file) > 0);
     cluster.ios(&["delete", "--prefix", "job/"]);
     assert_eq!(holder.exit_code(), Some(10));
 }
 
 #[test]
-fn a_leader_is_shown_by_its_value_and_a_semaphore_has_several_holders() {
+fn leader_command_prints_the_value_and_a_semaphore_has_several_holders() {
     let (cluster, file) = one_member();
-    assert_eq!(Running::start(&cluster, &["leader", "scheduler"]).exit_code(), Some(3));
-    let _leader = Running::start(&cluster, &["elect", "scheduler", "host-1", "--", "sleep", "60"]);
+    assert_eq!(RunningCommand::start(&cluster, &["leader", "scheduler"]).exit_code(), Some(3));
+    let _leader = RunningCommand::start(&cluster, &["elect", "scheduler", "host-1", "--", "sleep", "60"]);
     eventually("there is a leader", || {
         let output = cluster.command(&["leader", "scheduler"]).output().unwrap();
         output.stdout == b"host-1\n"
     });
     let script = format!("echo >> {}; sleep 60", file.display());
-    let start = || Running::start(&cluster, &["semaphore", "pool", "--permits", "2", "--", "sh", "-c", &script]);
+    let start = || RunningCommand::start(&cluster, &["semaphore", "pool", "--permits", "2", "--", "sh", "-c", &script]);
     let _holders = [start(), start(), start()];
     eventually("two commands hold a permit", || file_size(&file) == 2);
 }
@@ -182,14 +182,15 @@ fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
             .map(|wait| outcome(cluster, &[&["lock", "job", "--timeout", timeout], wait, &["--", "true"]].concat()).0)
     };
     assert_eq!(codes(&cluster, "15s"), [0; 3]);
-    let _holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
+    let _holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     assert_eq!(codes(&cluster, "15s"), [9; 3]);
     let quiet = outcome(&cluster, &["lock", "job", "--try", "--conflict-exit-code", "75", "--", "true"]);
     assert_eq!(quiet, (75, String::new()));
     let quiet = outcome(&cluster, &["lock", "job", "--wait", "100ms", "--conflict-exit-code", "0", "--", "true"]);
     assert_eq!(quiet, (0, String::new()));
-    let mut waiter = Running::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
+    let mut waiter =
+        RunningCommand::start(&cluster, &["lock", "job", "--wait", "3s", "--timeout", "200ms", "--", "true"]);
     waiter.wait_for_notice("waiting");
     cluster.kill(0);
     assert_eq!(codes(&cluster, "200ms"), [6; 3]);
@@ -199,8 +200,9 @@ fn held_lock_and_unreachable_cluster_have_different_exit_codes() {
 #[test]
 fn a_job_runs_once_per_period_and_only_success_counts() {
     let (cluster, _) = one_member();
-    let start =
-        |period, script| Running::start(&cluster, &["lock", "job", "--once-per", period, "--", "sh", "-c", script]);
+    let start = |period, script| {
+        RunningCommand::start(&cluster, &["lock", "job", "--once-per", period, "--", "sh", "-c", script])
+    };
     assert_eq!(start("1d", "exit 1").exit_code(), Some(1));
     assert_eq!(start("1d", "kill -9 $$").exit_code(), Some(128 + 9));
     assert_eq!(cluster.ios(&["lease", "ls"]), "", "a failed run leaves nothing");
@@ -209,7 +211,7 @@ fn a_job_runs_once_per_period_and_only_success_counts() {
     codes.sort_unstable();
     assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
     assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "the last run does not block the lock");
-    let advice = hosts.iter().map(Running::stderr).find(|text| text.contains("not run")).unwrap();
+    let advice = hosts.iter().map(RunningCommand::stderr).find(|text| text.contains("not run")).unwrap();
     cluster.ios(&["delete", advice.split_once("ios delete ").unwrap().1.trim()]);
     assert_eq!(start("500ms", "true").exit_code(), Some(0));
     eventually("the next period begins", || start("500ms", "true").exit_code() == Some(0));
@@ -224,10 +226,10 @@ fn a_shorter_period_applies_at_once() {
 }
 
 #[test]
-fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
+fn lock_value_identifies_its_holder_but_omits_the_arguments() {
     let (cluster, _) = one_member();
     for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
-        let holder = Running::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
+        let holder = RunningCommand::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
         eventually("the lock or permit is held", || outcome(&cluster, &["leader", claim[1]]).0 == 0);
         let text = cluster.ios(&["leader", claim[1]]);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -241,7 +243,7 @@ fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
 fn mismatched_permit_count_is_an_error() {
     let (cluster, _) = one_member();
     let script = "echo > held; sleep 60";
-    let _holder = Running::start(&cluster, &["semaphore", "x", "--permits", "1", "--", "sh", "-c", script]);
+    let _holder = RunningCommand::start(&cluster, &["semaphore", "x", "--permits", "1", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "held", 1);
     let (code, error) = outcome(&cluster, &["semaphore", "x", "--permits", "5", "--", "true"]);
     assert!(code == 4 && error.contains("permits is 1 for the holder"), "{code}: {error}");
@@ -270,7 +272,7 @@ fn elections_page_transcripts_match() {
                 assert_eq!(answer, "");
                 // A short lease, so that the test is quick.
                 let candidate = ["elect", name, value, "--ttl", "2s", "--", "sleep", "60"];
-                candidates.push(Running::start(&cluster, &candidate));
+                candidates.push(RunningCommand::start(&cluster, &candidate));
             }
             ["kill", "-9", "%1"] => candidates[0].signal(Signal::KILL),
             ["ios", "leader", name] => eventually(&format!("{answer} leads"), || {
@@ -278,7 +280,7 @@ fn elections_page_transcripts_match() {
             }),
             ["ios", "leader", name, "--watch"] => {
                 let mut command = cluster.command(&["leader", name, "--watch"]);
-                let mut watching = Running::spawn(command.stdout(Stdio::piped()));
+                let mut watching = RunningCommand::spawn(command.stdout(Stdio::piped()));
                 let mut lines = BufReader::new(watching.0.stdout.take().unwrap()).lines();
                 answer.lines().for_each(|line| assert_eq!(lines.next().unwrap().unwrap(), line));
             }

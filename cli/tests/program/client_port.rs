@@ -54,7 +54,7 @@ fn assert_serves_all_protocols(address: SocketAddr) {
 /// Starts a one-member cluster that stores the key `a`. The member gets an extra address for each configuration
 /// key in `address_keys`, on ports from 7201 upwards.
 fn start(address_keys: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare_as(1, |hosts| {
+    let mut cluster = Cluster::prepare_with_config(1, |hosts| {
         let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(address_keys.iter().copied().zip(7201..));
         let addresses: String = ports.map(|(key, port)| format!("{key} = \"{}:{port}\"\n", hosts[0])).collect();
         format!("[[member]]\nid = 0\n{addresses}")

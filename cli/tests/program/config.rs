@@ -71,7 +71,7 @@ fn prototype_config(addresses: &[Ipv4Addr]) -> String {
 
 #[test]
 fn a_file_of_the_prototype_is_refused_with_the_command_that_converts_it() {
-    let mut cluster = Cluster::prepare_as(3, |addresses| {
+    let mut cluster = Cluster::prepare_with_config(3, |addresses| {
         let directory = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| {
             let mut command = Command::new(IOS);

@@ -16,7 +16,7 @@ use std::{
 fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
     let dev = Dev::start(&["-n", "1"]);
     let root = dev.root();
-    dev.stop_by(Signal::HUP);
+    dev.stop_with_signal(Signal::HUP);
     assert!(!root.exists());
 }
 
@@ -24,7 +24,7 @@ fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
 fn explicit_data_directory_is_kept_and_config_settings_apply() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("cluster");
-    // `ios dev` takes the settings of this file, but not the addresses of its members.
+    // `ios dev` uses the settings of this file, but not the addresses of its members.
     let config = root.path().join("three.toml");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"10.0.0.{id}:8090\"\nclient = \"10.0.0.{id}:8080\"\n");
     fs::write(&config, format!("[node]\nmax_batch = 7\n{}{}{}", member(1), member(2), member(3))).unwrap();

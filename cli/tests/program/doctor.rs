@@ -69,7 +69,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
 fn doctor_finds_misconfigured_members() {
     let mut cluster = Cluster::prepare(3, SLOW_ELECTIONS);
     let config = fs::read_to_string(cluster.config()).unwrap();
-    cluster.start_member_after(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
+    cluster.start_member_with_setup(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
     cluster.start_member(1);
     eventually("both members have read the configuration", || (0..2).all(|id| cluster.status(id).is_some()));
     // The configuration of the third member has another client address for n0.
@@ -107,7 +107,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
         cluster.signal(leader, Signal::TERM);
         assert_eq!(cluster.wait(leader), Some(0));
         // The health check starts before the member does.
-        cluster.start_member_after(leader, "sleep 0.3");
+        cluster.start_member_with_setup(leader, "sleep 0.3");
         cluster.ios(&["health", "--wait"]);
     }
     for _ in 0..5 {
@@ -162,7 +162,7 @@ fn two_clusters_are_not_mistaken_for_one() {
 }
 
 #[test]
-fn stopped_followers_are_named_as_the_cause_of_slow_requests() {
+fn slow_request_log_blames_consensus_when_followers_are_stopped() {
     let mut cluster = Cluster::start(3, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"200ms\"\n"));
     let leader = cluster.leader();
     cluster.ios(&["put", "a", "0"]);

@@ -26,7 +26,7 @@ fn doctor_advice_heals_the_cluster() {
     advised.cluster.kill(0);
     let finding = advised.finding(0, "it does not answer (connection refused)");
     advised.follow(&finding);
-    advised.recover("a killed member is back");
+    advised.wait_until_healthy("a killed member is back");
 
     // Another program uses the port of a stopped member.
     advised.cluster.kill(1);
@@ -34,14 +34,14 @@ fn doctor_advice_heals_the_cluster() {
     let finding = advised.finding(1, "does not answer as a member");
     drop(occupant);
     advised.follow(&finding);
-    advised.recover("the port is free again");
+    advised.wait_until_healthy("the port is free again");
 
     // A member has lost its data.
     advised.cluster.kill(2);
     fs::remove_dir_all(advised.cluster.data(2)).unwrap();
     let finding = advised.finding(2, "let an empty directory take its place");
     advised.follow(&finding);
-    advised.recover("a member with an empty directory has taken its place");
+    advised.wait_until_healthy("a member with an empty directory has taken its place");
 
     for (key, address_of) in
         [("client", Cluster::client_address as fn(&Cluster, u8) -> SocketAddr), ("peer", Cluster::peer_address)]
@@ -54,7 +54,7 @@ fn doctor_advice_heals_the_cluster() {
         let finding = advised.finding(0, &format!("write {key} = \"{old_address}\" for member 0"));
         apply_config_advice(&finding);
         advised.follow(&finding);
-        advised.recover("a member with a wrong port is back");
+        advised.wait_until_healthy("a member with a wrong port is back");
         assert_eq!(advised.cluster.ios(&["put", key, "1"]), "OK\n");
     }
 }
@@ -69,5 +69,5 @@ fn doctor_advice_heals_a_hung_member() {
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
     let finding = advised.finding(id, "it hangs or is overloaded");
     advised.follow(&finding);
-    advised.recover("the member is back");
+    advised.wait_until_healthy("the member is back");
 }

@@ -3,8 +3,8 @@
 use crate::fixture::{
     Cluster, eventually,
     import::{ADDRESSES, Import, ImportOutput, PAGE, cluster, revision},
-    own_address,
     pages::transcript,
+    unique_loopback_address,
 };
 use iosdb_client::{Operation, Store, Transaction};
 use iosdb_core::Span;
@@ -31,7 +31,7 @@ fn import_copies_keys_changes_and_leases() {
     }
     // The source's own client keeps this lease alive, and the import keeps its copy alive.
     let ttl = Span::secs(4);
-    let kept_lease = store.keep_lease(ttl.into()).unwrap();
+    let kept_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
     store.put_with_lease("kept", "1", kept_lease.id()).unwrap();
     let mut import = Import::start(&to, &source_of(&from), &[]);
     import.expect("3001 keys are copied");
@@ -95,13 +95,13 @@ fn an_interrupted_import_is_started_again() {
 }
 
 #[test]
-fn import_errors_name_their_cause() {
+fn import_errors_state_their_cause() {
     let to = cluster();
     let run_import = |source: &str| {
         let output = to.command(&["import", "--etcd", source]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let unused_host = own_address();
+    let unused_host = unique_loopback_address();
     for (source, expected, text) in [
         (format!("http://{unused_host}:1"), 6, "etcd: Connection refused"),
         (format!("https://{unused_host}:1"), 2, "needs --cacert"),

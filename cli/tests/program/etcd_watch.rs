@@ -48,7 +48,7 @@ struct WatchState {
     version: u64,
     revision: u64,
     /// The highest revision that a progress notification has reported.
-    progress: u64,
+    progress_revision: u64,
 }
 
 fn number(value: &Value) -> u64 {
@@ -60,12 +60,16 @@ impl WatchState {
     fn process(&mut self, message: &Value) -> bool {
         let events = message["events"].as_array().map_or(&[][..], Vec::as_slice);
         if events.is_empty() && message["created"].is_null() && message["canceled"].is_null() {
-            self.progress = self.progress.max(number(&message["header"]["revision"]));
+            self.progress_revision = self.progress_revision.max(number(&message["header"]["revision"]));
         }
         for event in events {
             let (version, revision) = (number(&event["kv"]["version"]), number(&event["kv"]["mod_revision"]));
             assert_eq!(version, self.version + 1, "an event is lost, repeated or out of order: {event}");
-            assert!(revision > self.revision.max(self.progress), "after progress {}: {event}", self.progress);
+            assert!(
+                revision > self.revision.max(self.progress_revision),
+                "after progress {}: {event}",
+                self.progress_revision
+            );
             (self.version, self.revision) = (version, revision);
         }
         events.last().is_some_and(|event| event["kv"]["value"] == FINAL_VALUE)
@@ -84,11 +88,11 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
             // The last line before a member dies may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };
-            let before = seen.progress;
+            let before = seen.progress_revision;
             if seen.process(&message["result"]) {
                 return (seen.version, notifications);
             }
-            notifications += usize::from(seen.progress > before);
+            notifications += usize::from(seen.progress_revision > before);
         }
     }
     unreachable!("there are members")

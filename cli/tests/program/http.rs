@@ -18,7 +18,7 @@ fn status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
 }
 
 /// Starts a one-member cluster and waits for it to lead. Returns the cluster and its HTTP address.
-pub fn single() -> (Cluster, SocketAddr) {
+pub fn start_one_member() -> (Cluster, SocketAddr) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let address = cluster.http_address(0);
@@ -27,7 +27,7 @@ pub fn single() -> (Cluster, SocketAddr) {
 
 #[test]
 fn text_commands_give_the_answers_of_the_go_client_and_reach_other_members() {
-    let (cluster, address) = single();
+    let (cluster, address) = start_one_member();
     let ok = |text: &str| (200, text.to_owned());
     assert_eq!(get(address, "/request/update/A/3"), ok("OK\n"));
     assert_eq!(get(address, "/request/get/A"), ok("3\n"));
@@ -52,7 +52,7 @@ fn text_commands_give_the_answers_of_the_go_client_and_reach_other_members() {
 
 #[test]
 fn garbage_and_slow_senders_block_no_other_client() {
-    let (_cluster, address) = single();
+    let (_cluster, address) = start_one_member();
     let mut slow = connect(address);
     slow.write_all(b"GET /livez HTT").unwrap();
     for (bytes, status) in [
@@ -76,7 +76,7 @@ fn garbage_and_slow_senders_block_no_other_client() {
 
 #[test]
 fn keep_alive_and_pipelining_work() {
-    let (_cluster, address) = single();
+    let (_cluster, address) = start_one_member();
     let mut requests = String::new();
     for value in 0..20 {
         requests.push_str(&format!("POST /request/update/k/{value} HTTP/1.1\r\nHost: h\r\n\r\n"));
@@ -92,7 +92,7 @@ fn keep_alive_and_pipelining_work() {
 }
 
 #[test]
-fn c5_any_member_serves_any_request_and_clients_need_not_know_the_leader() {
+fn any_member_serves_any_request_and_clients_need_not_know_the_leader() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3].map(|id| cluster.http_address(id));
@@ -110,8 +110,8 @@ fn c5_any_member_serves_any_request_and_clients_need_not_know_the_leader() {
 }
 
 #[test]
-fn c4_keys_and_values_are_any_bytes() {
-    let (cluster, address) = single();
+fn keys_and_values_are_any_bytes() {
+    let (cluster, address) = start_one_member();
     let largest: Vec<u8> = (0..3 << 19).map(|index: u32| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let json = br#"{"name": "a b", "text": "one; two\nthree"}"#;
     for (path, value) in
@@ -123,7 +123,7 @@ fn c4_keys_and_values_are_any_bytes() {
         assert_eq!(get(address, "/request/update/other/1").0, 200);
         let (code, head, read) = ask(address, &format!("GET {path}"), "", b"");
         assert!(code == 200 && read == value, "{path}: {head}");
-        assert!(head.contains(&revision), "not the revision of the key's last write: {head}");
+        assert!(head.contains(&revision), "expected the revision of the key's last write: {head}");
         assert!(head.contains("\r\nContent-Type: application/octet-stream\r\n"), "{head}");
         let (code, head, read) = ask(address, &format!("HEAD {path}"), "", b"");
         assert!(code == 200 && read.is_empty(), "{path}");
@@ -139,8 +139,8 @@ fn c4_keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn c3_trailing_newline_is_not_stored() {
-    let (_cluster, address) = single();
+fn trailing_newline_is_not_stored() {
+    let (_cluster, address) = start_one_member();
     assert_eq!(status(address, "POST /request", "", b"update C 1\r\n"), 200);
     assert_eq!(get(address, "/keys/C"), (200, "1".to_owned()));
     assert_eq!(get(address, "/request/update/C/one%20two"), (200, "OK\n".to_owned()));
@@ -148,8 +148,8 @@ fn c3_trailing_newline_is_not_stored() {
 }
 
 #[test]
-fn c1_cross_site_browser_requests_are_refused() {
-    let (cluster, address) = single();
+fn cross_site_browser_requests_are_refused() {
+    let (cluster, address) = start_one_member();
     let write = "update C 1";
     for headers in [
         // DNS rebinding: the page has the same origin, but the host name does not belong to the member.
@@ -181,8 +181,8 @@ pub fn expect(socket: &mut TcpStream, expected: &str) {
 }
 
 #[test]
-fn c2_chunked_bodies_and_expect_continue_work() {
-    let (cluster, address) = single();
+fn chunked_bodies_and_expect_continue_work() {
+    let (cluster, address) = start_one_member();
     // As `curl -T - http://...` does.
     let mut socket = connect(address);
     let head =
@@ -199,8 +199,8 @@ fn c2_chunked_bodies_and_expect_continue_work() {
 }
 
 #[test]
-fn b4_idle_connections_do_not_block_health_and_metrics() {
-    let (_cluster, address) = single();
+fn idle_connections_do_not_block_health_and_metrics() {
+    let (_cluster, address) = start_one_member();
     let mut idle_sockets = Vec::new();
     for number in 0..300 {
         let mut socket = connect(address);

@@ -140,7 +140,7 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
         ("help put", "--sequential"),
         ("help update", "--sequential"),
         ("help lease grant", "<TTL>"),
-        ("help doctor", "Find present and coming problems"),
+        ("help doctor", "Find current and imminent problems"),
         ("ls --help", "--keys-only"),
         ("help", "doctor"),
     ] {
@@ -259,9 +259,9 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
 /// A process on its own pseudo-terminal, and its output.
 struct Terminal {
     child: std::process::Child,
-    keys: File,
-    printed: Receiver<Vec<u8>>,
-    seen: Vec<u8>,
+    keyboard: File,
+    output_receiver: Receiver<Vec<u8>>,
+    recorded_output: Vec<u8>,
 }
 
 impl Terminal {
@@ -285,9 +285,9 @@ impl Terminal {
         }
         session.env("TERM", "xterm").env("HOME", home).stdin(slave()).stdout(slave()).stderr(slave());
         let child = session.spawn().unwrap();
-        let keys = File::from(master);
-        let mut screen = keys.try_clone().unwrap();
-        let (sender, printed) = channel();
+        let keyboard = File::from(master);
+        let mut screen = keyboard.try_clone().unwrap();
+        let (sender, output_receiver) = channel();
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(read) = screen.read(&mut bytes) {
@@ -296,24 +296,24 @@ impl Terminal {
                 }
             }
         });
-        Self { child, keys, printed, seen: Vec::new() }
+        Self { child, keyboard, output_receiver, recorded_output: Vec::new() }
     }
 
     fn type_in(&mut self, keys: &str) {
-        self.keys.write_all(keys.as_bytes()).unwrap();
+        self.keyboard.write_all(keys.as_bytes()).unwrap();
     }
 
     /// Waits until the screen shows this text, then returns and clears the recorded output.
     fn expect(&mut self, text: &str) -> Vec<u8> {
         let begun = Instant::now();
         loop {
-            let screen = screen(&self.seen);
+            let screen = screen(&self.recorded_output);
             if screen.contains(text) {
-                return std::mem::take(&mut self.seen);
+                return std::mem::take(&mut self.recorded_output);
             }
             let left = TIMEOUT.saturating_sub(begun.elapsed());
-            match self.printed.recv_timeout(left) {
-                Ok(bytes) => self.seen.extend(bytes),
+            match self.output_receiver.recv_timeout(left) {
+                Ok(bytes) => self.recorded_output.extend(bytes),
                 Err(_) => panic!("expected {text:?} on the screen: {screen:?}"),
             }
         }

@@ -108,7 +108,7 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     // A list that shares a request with other commands gets only its first page, and an error says so.
     let output = run(&cluster, &[], b"count; print\n");
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.starts_with("100000; k00000, 0\n") && text.contains("error: there are more"), "{:.200}", text);
+    assert!(text.starts_with("100000; k00000, 0\n") && text.contains("error: the remaining keys"), "{:.200}", text);
     assert_eq!(output.status.code(), Some(1));
     let mut http = connect(cluster.http_address(0));
     http.write_all(b"GET /request/print HTTP/1.0\r\n\r\n").unwrap();

@@ -5,7 +5,7 @@ use crate::{fixture::Cluster, members::Load};
 /// Restarts a member so that it supports the feature level `level`.
 fn restart(cluster: &mut Cluster, id: u8, level: u8) {
     cluster.kill(id);
-    cluster.start_member_after(id, &format!("export IOS_NODE_LEVEL={level}"));
+    cluster.start_member_with_setup(id, &format!("export IOS_NODE_LEVEL={level}"));
     cluster.leader();
     cluster.ios(&["put", "a", &format!("{id}.{level}")]);
 }
@@ -30,9 +30,9 @@ fn downgrade_works_until_the_level_is_raised() {
     load.finish(&cluster);
     cluster.ios(&["put", "a", "last"]);
     cluster.kill(1);
-    cluster.start_member_after(1, "export IOS_NODE_LEVEL=1");
+    cluster.start_member_with_setup(1, "export IOS_NODE_LEVEL=1");
     assert_eq!(cluster.wait(1), Some(2));
     assert!(cluster.log(1).contains("has level 2 for good"));
-    cluster.start_member_after(1, "export IOS_NODE_LEVEL=2");
+    cluster.start_member_with_setup(1, "export IOS_NODE_LEVEL=2");
     assert_eq!(cluster.ios(&["get", "a"]), "last\n");
 }

@@ -63,14 +63,14 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
         });
     }
 
-    let (mut histories, kept) = clients.stop();
+    let (mut histories, acknowledged_keys) = clients.stop();
     (0..3).for_each(|id| cluster.signal(id, Signal::KILL));
     (0..3).for_each(|id| _ = cluster.wait(id));
     (0..3).for_each(|id| cluster.start_member(id));
-    let (final_history, found) = read_everything(&cluster.client_addresses());
+    let (final_history, found) = list_all_keys(&cluster.client_addresses());
     histories.push(final_history);
 
-    let lost: Vec<&String> = kept.iter().filter(|key| !found.contains(key)).collect();
+    let lost: Vec<&String> = acknowledged_keys.iter().filter(|key| !found.contains(key)).collect();
     assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
     let history = History::merge(histories, &LeftOut::default());
     let done =
@@ -78,19 +78,23 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
     let (all, done) = (history.operations().len(), done.count());
     match check(&history) {
         Verdict::Ok { layer, .. } => {
-            println!("{all} operations, {done} done, {} kept: linearizable by {layer}", kept.len())
+            println!("{all} operations, {done} done, {} durable keys: linearizable by {layer}", acknowledged_keys.len())
         }
         Verdict::Illegal(illegal) => panic!("{}", illegal.describe(&history)),
         Verdict::Unknown { why } => panic!("undecided: {why}"),
     }
-    assert!(done > 500 && kept.len() > 50, "too little happened: {done} of {all} done, {} kept", kept.len());
+    assert!(
+        done > 500 && acknowledged_keys.len() > 50,
+        "too few operations: {done} of {all} done, {} durable keys",
+        acknowledged_keys.len()
+    );
     println!("in {:?}", begun.elapsed());
 }
 
 struct Clients {
     threads: Vec<JoinHandle<(History, Vec<String>)>>,
     stop: Arc<AtomicBool>,
-    done: Arc<AtomicU64>,
+    done_count: Arc<AtomicU64>,
 }
 
 impl Clients {
@@ -103,42 +107,42 @@ impl Clients {
                 while !stop.load(Ordering::Acquire) {
                     done.fetch_add(u64::from(worker.run_one_request()), Ordering::Release);
                 }
-                (worker.history, worker.kept)
+                (worker.history, worker.acknowledged_keys)
             })
         });
-        Self { threads: threads.collect(), stop: stop.clone(), done: done.clone() }
+        Self { threads: threads.collect(), stop: stop.clone(), done_count: done.clone() }
     }
 
     /// Waits until every client, on average, has received ten more answers.
     fn wait_for_progress(&self) {
-        let goal = self.done.load(Ordering::Acquire) + 10 * CLIENTS;
+        let goal = self.done_count.load(Ordering::Acquire) + 10 * CLIENTS;
         eventually("clients get answers", || {
-            self.threads.iter().any(JoinHandle::is_finished) || self.done.load(Ordering::Acquire) >= goal
+            self.threads.iter().any(JoinHandle::is_finished) || self.done_count.load(Ordering::Acquire) >= goal
         });
     }
 
     fn stop(self) -> (Vec<History>, Vec<String>) {
         self.stop.store(true, Ordering::Release);
-        let mut kept = Vec::new();
+        let mut acknowledged_keys = Vec::new();
         let parts = self.threads.into_iter().map(|thread| {
             let (history, keys) = thread.join().expect("a client thread does not panic");
-            kept.extend(keys);
+            acknowledged_keys.extend(keys);
             history
         });
-        (parts.collect(), kept)
+        (parts.collect(), acknowledged_keys)
     }
 }
 
-/// One client with its part of the history. `kept` lists the keys whose only write was acknowledged, so they must
-/// survive.
+/// One client with its part of the history.
 struct Worker {
     number: u64,
     client: Driver,
     clock: Clock,
     history: History,
-    kept: Vec<String>,
-    chance: u64,
-    count: u64,
+    /// Keys whose only write was acknowledged, so they must survive.
+    acknowledged_keys: Vec<String>,
+    rng_state: u64,
+    request_count: u64,
 }
 
 impl Worker {
@@ -149,52 +153,58 @@ impl Worker {
             client: Driver::new(addresses, options.into()).unwrap(),
             clock: Clock::default(),
             history: History::new(),
-            kept: Vec::new(),
-            chance: number * 2 + 1,
-            count: 0,
+            acknowledged_keys: Vec::new(),
+            rng_state: number * 2 + 1,
+            request_count: 0,
         }
     }
 
     /// Runs one random request. Returns whether it succeeded.
     fn run_one_request(&mut self) -> bool {
-        self.count += 1;
-        if self.count.is_multiple_of(10) {
-            let key = format!("kept/{}/{}", self.number, self.count);
-            let done = self.ask(vec![Verb::Put { key: key.as_str().into(), value: "here".into() }]);
+        self.request_count += 1;
+        if self.request_count.is_multiple_of(10) {
+            let key = format!("kept/{}/{}", self.number, self.request_count);
+            let done = self.execute(vec![Verb::Put { key: key.as_str().into(), value: "here".into() }]);
             if done {
-                self.kept.push(key);
+                self.acknowledged_keys.push(key);
             }
             return done;
         }
         let request = self.pick_request();
-        self.ask(request)
+        self.execute(request)
     }
 
     fn pick_request(&mut self) -> Vec<Verb> {
         let key: Data = format!("k{}", self.random(5)).as_str().into();
-        let value: Data = format!("{}-{}", self.number, self.count).as_str().into();
+        let value: Data = format!("{}-{}", self.number, self.request_count).as_str().into();
         match self.random(20) {
             0..7 => vec![Verb::Get { key }],
             7..12 => vec![Verb::Put { key, value }],
             12..15 => {
-                let expected = format!("{}-{}", self.random(CLIENTS), self.count.saturating_sub(self.random(5)));
+                let expected =
+                    format!("{}-{}", self.random(CLIENTS), self.request_count.saturating_sub(self.random(5)));
                 vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
             15 => vec![Verb::Delete { key }],
             16 => vec![Verb::Exists { key }],
             17 => vec![Verb::Count],
-            18 => vec![Verb::List { prefix: "k".into(), limit: 3, from: key, keys_only: self.count.is_multiple_of(2) }],
+            18 => vec![Verb::List {
+                prefix: "k".into(),
+                limit: 3,
+                from: key,
+                keys_only: self.request_count.is_multiple_of(2),
+            }],
             _ => vec![Verb::Get { key: key.clone() }, Verb::Put { key, value }, Verb::Count],
         }
     }
 
-    fn ask(&mut self, request: Vec<Verb>) -> bool {
+    fn execute(&mut self, request: Vec<Verb>) -> bool {
         let access = if request.iter().any(Verb::writes) { Access::Write } else { Access::Read };
         let payload = encode_request(&request).unwrap();
         let id = self.history.invoke(self.clock.now().0, self.number, request.clone());
         let outcome = self.client.call(access, payload, Span::secs(3)).unwrap();
         let outcome = match outcome {
-            Outcome::Done { revision, reply } => store::done(&request, revision, &reply).unwrap(),
+            Outcome::Done { revision, reply } => store::decode_outcome(&request, revision, &reply).unwrap(),
             Outcome::NotDone { .. } => history::Outcome::NotDone,
             Outcome::Unknown { .. } => history::Outcome::Unknown,
         };
@@ -204,16 +214,16 @@ impl Worker {
     }
 
     fn random(&mut self, limit: u64) -> u64 {
-        self.chance = self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.chance >> 33) % limit
+        self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.rng_state >> 33) % limit
     }
 }
 
 /// Lists all keys with a new client after the restart. Returns that client's history, and the keys.
-fn read_everything(addresses: &[String]) -> (History, Vec<String>) {
+fn list_all_keys(addresses: &[String]) -> (History, Vec<String>) {
     let mut reader = Worker::new(CLIENTS, addresses);
     let begun = Instant::now();
-    while !reader.ask(vec![Verb::list("", u32::MAX)]) {
+    while !reader.execute(vec![Verb::list("", u32::MAX)]) {
         assert!(begun.elapsed() < TIMEOUT, "the cluster does not recover");
     }
     let operations = reader.history.operations();

@@ -20,7 +20,7 @@ pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
 }
 
 /// Checks that `lost` and `leader` both vote: the cluster still commits after the third member is killed.
-pub fn commits_with(cluster: &mut Cluster, lost: u8, leader: u8) {
+pub fn assert_both_vote(cluster: &mut Cluster, lost: u8, leader: u8) {
     cluster.kill(3 - lost - leader);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(lost);
@@ -36,7 +36,7 @@ fn one_command_replaces_a_lost_disk() {
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
     assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
-    commits_with(&mut cluster, lost, leader);
+    assert_both_vote(&mut cluster, lost, leader);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
     assert_eq!(cluster.status(lost).unwrap().role, Role::Learner);
     eventually("the new disk has caught up", || replace(&cluster).status.success());
-    commits_with(&mut cluster, lost, leader);
+    assert_both_vote(&mut cluster, lost, leader);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `/metrics` of a real member: its format, its values, and the alerts, dashboard and manual that use its names.
 
-use crate::{fixture::http::get, http::single};
+use crate::{fixture::http::get, http::start_one_member};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -17,12 +17,12 @@ fn is_valid_name(name: &str) -> bool {
 
 /// Validates a sample line and splits it into name, labels and value.
 fn parse_sample(line: &str) -> (&str, &str, f64) {
-    let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no sample: {line}"));
-    let value = value.parse().unwrap_or_else(|_| panic!("no number: {line}"));
+    let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("not a sample: {line}"));
+    let value = value.parse().unwrap_or_else(|_| panic!("the value is not a number: {line}"));
     let Some((name, labels)) = series.split_once('{') else { return (series, "", value) };
-    let labels = labels.strip_suffix('}').unwrap_or_else(|| panic!("labels without an end: {line}"));
+    let labels = labels.strip_suffix('}').unwrap_or_else(|| panic!("the labels lack a closing brace: {line}"));
     for label in labels.split(',') {
-        let (label, text) = label.split_once('=').unwrap_or_else(|| panic!("no label: {line}"));
+        let (label, text) = label.split_once('=').unwrap_or_else(|| panic!("malformed label: {line}"));
         let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).expect("a quoted value");
         assert!(is_valid_name(label) && !text.contains(['"', '\\']), "{line}");
     }
@@ -53,7 +53,8 @@ fn parse_metrics(page: &str) -> Families {
         }
         let (name, labels, value) = parse_sample(line);
         let (kind, samples) = families.get_mut(&current).expect("a family header precedes its samples");
-        let suffix = name.strip_prefix(&current).unwrap_or_else(|| panic!("{line} is in the midst of {current}"));
+        let suffix =
+            name.strip_prefix(&current).unwrap_or_else(|| panic!("{line} appears among the samples of {current}"));
         let is_valid_suffix =
             if kind == "histogram" { ["_bucket", "_sum", "_count"].contains(&suffix) } else { suffix.is_empty() };
         assert!(is_valid_suffix, "{line}");
@@ -64,7 +65,7 @@ fn parse_metrics(page: &str) -> Families {
 
 #[test]
 fn metrics_are_well_formed_and_change_with_load() {
-    let (cluster, address) = single();
+    let (cluster, address) = start_one_member();
     let (code, page) = get(address, "/metrics");
     assert_eq!(code, 200);
     let before = parse_metrics(&page);
@@ -113,7 +114,7 @@ fn complete_page(address: SocketAddr) -> String {
 #[test]
 fn manual_lists_all_metrics() {
     const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";
-    let (_cluster, address) = single();
+    let (_cluster, address) = start_one_member();
     let page = complete_page(address);
     let row = |(name, (kind, samples)): (String, (String, BTreeMap<String, f64>))| {
         let help = page.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} "))).unwrap();
@@ -138,7 +139,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 fn alerts_and_dashboard_use_metrics_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
-    let (_cluster, address) = single();
+    let (_cluster, address) = start_one_member();
     let page = complete_page(address);
     let families = parse_metrics(&page);
     let exists = |name: &str| {

@@ -46,11 +46,11 @@ fn client_with_one_endpoint_survives_its_loss_and_a_failover() {
         let outcome = client.call(Access::Write, encode(&[put]).unwrap(), Span::secs(15)).unwrap();
         assert!(matches!(outcome, Outcome::Done { .. }), "{stage}: {outcome:?}");
     };
-    put("at first");
+    put("before any failure");
     cluster.kill(leader);
     put("without the first leader");
     cluster.start_member(leader);
     eventually("the first leader is back", || cluster.status(leader).is_some_and(|status| status.leader.is_some()));
     cluster.kill(follower);
-    put("without the only member it was told of");
+    put("without the only configured endpoint");
 }

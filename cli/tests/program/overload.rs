@@ -8,7 +8,7 @@ use std::{fs, thread, time::Duration};
 #[test]
 fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     const PUTS: u64 = 10;
-    const BYTES: u64 = 300_000;
+    const VALUE_BYTES: u64 = 300_000;
     let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = \"5s\"\n");
     let leader = cluster.leader();
     let (address, followers) = (cluster.etcd_address(leader), [1, 2].map(|step| (leader + step) % 3));
@@ -19,7 +19,7 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     put("");
     followers.iter().for_each(|id| cluster.signal(*id, Signal::STOP));
     // "dnZ2" is "vvv" in base64.
-    let value = "dnZ2".repeat(BYTES as usize / 3);
+    let value = "dnZ2".repeat(VALUE_BYTES as usize / 3);
     thread::scope(|scope| {
         (0..PUTS).for_each(|_| drop(scope.spawn(|| put(&value))));
         thread::sleep(Duration::from_millis(2500));
@@ -29,5 +29,5 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     cluster.kill(leader);
     let files = fs::read_dir(cluster.data(leader).join("log")).unwrap();
     let bytes = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap());
-    assert_eq!(bytes.filter(|byte| *byte == b'v').count() as u64 / BYTES, PUTS);
+    assert_eq!(bytes.filter(|byte| *byte == b'v').count() as u64 / VALUE_BYTES, PUTS);
 }

@@ -15,7 +15,7 @@ use std::fs;
 const WRITES: usize = 60;
 
 #[test]
-fn a_member_killed_twice_reads_what_it_wrote_in_every_mode() {
+fn killed_member_keeps_its_writes_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
         let section = if persistence == Persistence::None { "unsafe" } else { "journal" };
         let small_segments = "journal.segment_records = 16\njournal.segment_bytes = 40960\n";
@@ -34,7 +34,7 @@ fn a_member_killed_twice_reads_what_it_wrote_in_every_mode() {
                 assert!(matches!(outcome, Outcome::Done { .. }), "{name}: {outcome:?}");
                 expected += &format!("{key}, {value}\n");
             }
-            eventually("the next segment is there before it is needed", || {
+            eventually("the next segment is preallocated", || {
                 let segments = fs::read_dir(cluster.data(0).join("log")).unwrap().count();
                 segments > 2 * (run + 1)
             });

@@ -2,8 +2,9 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, assert_success, clean, eventually, own_address,
+        Cluster, IOS, assert_success, clean, eventually,
         pages::{lines, script, transcript},
+        unique_loopback_address,
     },
     register::register,
 };
@@ -63,7 +64,7 @@ impl Drop for Members {
 #[test]
 fn operations_page_bootstraps_a_cluster_and_replaces_a_disk() {
     let root = tempfile::tempdir().unwrap();
-    let addresses: Vec<String> = (0..3).map(|_| own_address().to_string()).collect();
+    let addresses: Vec<String> = (0..3).map(|_| unique_loopback_address().to_string()).collect();
     let localize = |text: String| {
         let machines = (1..).zip(&addresses);
         machines

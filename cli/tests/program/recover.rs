@@ -39,13 +39,15 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "greeting", "hello"]);
-    eventually("n2 has it", || cluster.status(2).is_some_and(|status| status.revision.0 == 2));
+    eventually("n2 has applied the write", || cluster.status(2).is_some_and(|status| status.revision.0 == 2));
     for id in 0..2 {
         cluster.kill(id);
         fs::remove_dir_all(cluster.data(id)).unwrap();
     }
     let page = lines(PAGE, "sh");
-    let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else { panic!("other commands: {page:?}") };
+    let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else {
+        panic!("unexpected commands: {page:?}")
+    };
     let data = |id: u8| cluster.data(id).display().to_string();
     let config = cluster.config().display().to_string();
     let for_member = |id: u8, line: &str| {

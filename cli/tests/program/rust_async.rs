@@ -144,7 +144,7 @@ async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
 
 /// What the caller of a write has seen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Observed {
+enum ObservedOutcome {
     Acknowledged,
     NotDone,
     Unknown,
@@ -154,11 +154,11 @@ enum Observed {
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
-    acknowledged: AtomicUsize,
+    acknowledged_writes: AtomicUsize,
 }
 
 /// Increments each key once, so a write that is executed twice leaves the value 2.
-async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String, Observed)> {
+async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String, ObservedOutcome)> {
     let (mut rng, mut writes) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     while !load.stop.load(Ordering::Relaxed) {
         let key = format!("w/{seed}/{}", writes.len());
@@ -170,12 +170,12 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
             _ => timeout(delay, store.increment(&key, 1)).await.ok(),
         };
         let observed = match result.map(|result| result.map_err(|error| error.effect())) {
-            Some(Ok(_) | Err(Effect::Done)) => Observed::Acknowledged,
-            Some(Err(Effect::NotDone)) => Observed::NotDone,
-            Some(Err(Effect::Unknown)) => Observed::Unknown,
-            None => Observed::Dropped,
+            Some(Ok(_) | Err(Effect::Done)) => ObservedOutcome::Acknowledged,
+            Some(Err(Effect::NotDone)) => ObservedOutcome::NotDone,
+            Some(Err(Effect::Unknown)) => ObservedOutcome::Unknown,
+            None => ObservedOutcome::Dropped,
         };
-        load.acknowledged.fetch_add(usize::from(observed == Observed::Acknowledged), Ordering::Relaxed);
+        load.acknowledged_writes.fetch_add(usize::from(observed == ObservedOutcome::Acknowledged), Ordering::Relaxed);
         writes.push((key, observed));
         sleep(delay).await;
     }
@@ -189,8 +189,8 @@ fn dropped_futures_lose_and_repeat_no_write_during_failovers() {
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     let tasks: Vec<_> = (0..32).map(|seed| runtime.spawn(write_and_drop(store.clone(), seed, load.clone()))).collect();
     let wait_for_writes = || {
-        let target = load.acknowledged.load(Ordering::Relaxed) + 100;
-        eventually("more writes are acknowledged", || load.acknowledged.load(Ordering::Relaxed) >= target);
+        let target = load.acknowledged_writes.load(Ordering::Relaxed) + 100;
+        eventually("more writes are acknowledged", || load.acknowledged_writes.load(Ordering::Relaxed) >= target);
     };
     wait_for_writes();
     for _ in 0..3 {
@@ -207,19 +207,19 @@ fn dropped_futures_lose_and_repeat_no_write_during_failovers() {
 
     let reader = iosdb_client::Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     let stored: BTreeMap<_, _> = reader.range("w/").entries().unwrap().into_iter().collect();
-    let mut counts: BTreeMap<(Observed, u64), usize> = BTreeMap::new();
+    let mut counts: BTreeMap<(ObservedOutcome, u64), usize> = BTreeMap::new();
     for (key, observed) in writes {
         let executions = stored.get(key.as_bytes()).map_or(0, |value| value.text().parse().unwrap());
         let allowed = match observed {
-            Observed::Acknowledged => 1..=1,
-            Observed::NotDone => 0..=0,
-            Observed::Unknown | Observed::Dropped => 0..=1,
+            ObservedOutcome::Acknowledged => 1..=1,
+            ObservedOutcome::NotDone => 0..=0,
+            ObservedOutcome::Unknown | ObservedOutcome::Dropped => 0..=1,
         };
         assert!(allowed.contains(&executions), "{key} is {observed:?}, and was executed {executions} times");
         *counts.entry((observed, executions)).or_default() += 1;
     }
     println!("writes by outcome and number of executions: {counts:?}");
-    for case in [(Observed::NotDone, 0), (Observed::Dropped, 0), (Observed::Dropped, 1)] {
+    for case in [(ObservedOutcome::NotDone, 0), (ObservedOutcome::Dropped, 0), (ObservedOutcome::Dropped, 1)] {
         assert!(counts.contains_key(&case), "the run never reached {case:?}: {counts:?}");
     }
 }

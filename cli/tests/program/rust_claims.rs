@@ -21,7 +21,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
         "{:?}",
         first.state()
     );
-    let refused = store.lock("job").within(Duration::from_millis(200)).acquire().unwrap_err();
+    let refused = store.lock("job").wait_timeout(Duration::from_millis(200)).acquire().unwrap_err();
     assert!(matches!(&refused, StoreError::NotObtained(why) if why.contains("is ahead")), "{refused}");
     let (key, token) = (first.key().to_vec(), first.token());
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
@@ -44,7 +44,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
 #[test]
 fn short_timeout_gets_a_free_lock_and_leaves_the_queue_of_a_held_one() {
     let (_cluster, store) = one_member();
-    let attempt = || store.lock("job").ttl(Duration::from_secs(600)).within(Duration::ZERO).acquire();
+    let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
     let _held = attempt().unwrap();
     assert!(matches!(attempt(), Err(StoreError::NotObtained(why)) if why.contains("is ahead")));
     eventually("only the holder is left", || store.range("job/").count().unwrap() == 1);
@@ -89,7 +89,7 @@ fn a_lock_is_first_at_risk_and_then_lost_when_the_cluster_does_not_answer() {
 #[test]
 fn a_semaphore_has_as_many_holders_as_permits() {
     let (_cluster, store) = one_member();
-    let permit = || store.semaphore("pool", 2).within(Duration::from_millis(500)).acquire();
+    let permit = || store.semaphore("pool", 2).wait_timeout(Duration::from_millis(500)).acquire();
     let (first, _second) = (permit().unwrap(), permit().unwrap());
     assert!(matches!(permit(), Err(StoreError::NotObtained(_))));
     first.release();
@@ -122,7 +122,7 @@ fn an_election_shows_its_leaders_one_after_the_other() {
     assert_eq!(leaders.find(Option::is_some).unwrap().as_deref(), Some("bob"));
     store.delete(bob.key()).unwrap();
     bob.wait_until_lost();
-    assert!(matches!(bob.proclaim("bob: ready"), Err(StoreError::Lost)));
+    assert!(matches!(bob.proclaim("bob: ready"), Err(StoreError::LeadershipLost)));
     assert!(!bob.resign());
 }
 
@@ -133,14 +133,14 @@ fn keep_alive_renews_a_lease_until_it_or_its_store_is_dropped() {
     let put = |store: &Store, key: &[u8], lease| {
         store.commit(&Transaction::new().then(Operation::put_with_lease(key, b"here", lease))).unwrap();
     };
-    let lease = store.keep_lease(Duration::from_millis(500)).unwrap();
+    let lease = store.grant_with_keep_alive(Duration::from_millis(500)).unwrap();
     put(&store, b"a", lease.id());
     thread::sleep(Duration::from_millis(1500));
     assert!(lease.is_held() && store.get("a").unwrap().is_some());
     assert!(lease.release());
     assert_eq!(store.get("a").unwrap(), None);
 
-    let lease = store.keep_lease(Duration::from_secs(60)).unwrap();
+    let lease = store.grant_with_keep_alive(Duration::from_secs(60)).unwrap();
     put(&store, b"b", lease.id());
     store.close();
     assert_eq!((lease.state(), other_store.get(b"b").unwrap()), (LeaseState::Lost, None));

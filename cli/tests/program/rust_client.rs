@@ -137,7 +137,7 @@ fn transaction_returns_a_result_for_each_operation() {
 }
 
 #[test]
-fn the_example_gives_each_job_to_one_worker_until_its_lease_ends() {
+fn jobs_example_gives_each_job_to_one_worker_until_its_lease_ends() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();
@@ -169,7 +169,7 @@ fn without_a_quorum_a_call_times_out_and_reports_its_effect() {
 }
 
 #[test]
-fn the_example_draws_every_ticket_once_though_the_leader_dies() {
+fn tickets_example_issues_each_ticket_once_across_a_failover() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let addresses = cluster.client_addresses();

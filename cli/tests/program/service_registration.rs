@@ -1,7 +1,7 @@
 //! Ephemeral keys: `ios register` and `ios put --ttl`.
 
 use crate::{
-    claims::{Running, one_member, outcome, wait_for_lines},
+    claims::{RunningCommand, one_member, outcome, wait_for_lines},
     fixture::{Cluster, IOS, eventually},
 };
 use rustix::process::Signal;
@@ -25,7 +25,8 @@ fn a_registered_key_exists_exactly_while_the_command_runs() {
 fn registered_key_is_recreated_while_the_command_runs() {
     let (mut cluster, _) = one_member();
     let script = "echo >> starts; exec sleep 60";
-    let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let mut service =
+        RunningCommand::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "starts", 1);
     cluster.ios(&["delete", "web"]);
     eventually("the deleted key is back", || web_entry(&cluster)["value"] == "a");
@@ -46,7 +47,7 @@ fn command_that_exits_during_an_outage_is_not_reported_as_running() {
     // The command exits while the first lease renewal during the outage is still unanswered.
     let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";
     let arguments = ["register", "web", "a", "--ttl", "2s", "--timeout", "4s", "--", "sh", "-c", script];
-    let mut service = Running::start(&cluster, &arguments);
+    let mut service = RunningCommand::start(&cluster, &arguments);
     wait_for_lines(&cluster, "started", 1);
     cluster.kill(0);
     std::fs::write(cluster.root.path().join("end"), "").unwrap();
@@ -58,7 +59,8 @@ fn command_that_exits_during_an_outage_is_not_reported_as_running() {
 fn a_registration_leaves_the_keys_of_others_alone() {
     let (cluster, _) = one_member();
     let script = "echo > started; exec sleep 60";
-    let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
+    let mut service =
+        RunningCommand::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "started", 1);
     cluster.ios(&["put", "web", "permanent"]);
     service.wait_for_notice("The command runs on");

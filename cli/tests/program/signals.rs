@@ -1,18 +1,18 @@
 //! Signal handling of long-running commands: ignored signals stay ignored, and reload signals stop no command.
 
 use crate::{
-    claims::{Running, command, one_member, wait_for_lines},
-    fixture::{Cluster, clean, eventually, ignores, setsid},
+    claims::{RunningCommand, command, one_member, wait_for_lines},
+    fixture::{Cluster, clean, eventually, ignores_signal, setsid},
 };
 use rustix::process::{Pid, Signal};
 use std::process::{Command, Stdio};
 
 /// Starts `ios` without a terminal, and with the listed `signals` ignored.
-fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Running {
+fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> RunningCommand {
     let (ios, mut wrapper) = (command(cluster, arguments), Command::new(setsid()));
     clean(&mut wrapper);
     wrapper.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
-    Running::spawn(wrapper.current_dir(cluster.root.path()).stdout(Stdio::null()))
+    RunningCommand::spawn(wrapper.current_dir(cluster.root.path()).stdout(Stdio::null()))
 }
 
 #[test]
@@ -27,9 +27,9 @@ fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
         let running = start_ignoring(&cluster, "HUP,INT,QUIT", &[wrapper, &[&script]].concat());
         let job = Pid::from_raw(wait_for_lines(&cluster, file, 1)[0].parse().unwrap()).unwrap();
         for signal in [Signal::HUP, Signal::INT, Signal::QUIT] {
-            assert!(ignores(running.pid(), signal) && ignores(job, signal), "{file}: {signal:?}");
+            assert!(ignores_signal(running.pid(), signal) && ignores_signal(job, signal), "{file}: {signal:?}");
         }
-        assert!(!ignores(job, Signal::PIPE) && !ignores(job, Signal::TERM), "{file}");
+        assert!(!ignores_signal(job, Signal::PIPE) && !ignores_signal(job, Signal::TERM), "{file}");
     }
     let mut holder = start_ignoring(&cluster, "CHLD", &["lock", "other", "--", "sh", "-c", "exit 42"]);
     assert_eq!(holder.exit_code(), Some(42));
@@ -40,7 +40,8 @@ fn other_signals_reach_the_command() {
     let (cluster, _) = one_member();
     let script = "for s in HUP INT QUIT USR1 USR2 ALRM TERM; do trap \"echo $s >> got\" $s; done; echo ready > got
                   until [ -e end ]; do sleep 0.02; done 2> /dev/null; exit 42";
-    let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &format!("ulimit -c 0; {script}")]);
+    let mut holder =
+        RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &format!("ulimit -c 0; {script}")]);
     let signals = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM];
     for (lines, signal) in (1..).zip(signals) {
         wait_for_lines(&cluster, "got", lines);
@@ -54,7 +55,7 @@ fn other_signals_reach_the_command() {
 #[test]
 fn a_standby_survives_a_reload_and_leaves_the_queue_at_sigterm() {
     let (cluster, _) = one_member();
-    let _leader = Running::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
+    let _leader = RunningCommand::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
     let mut standby = start_ignoring(&cluster, "PIPE", &["elect", "job", "b", "--", "true"]);
     standby.wait_for_notice("waiting");
@@ -70,9 +71,9 @@ fn a_standby_survives_a_reload_and_leaves_the_queue_at_sigterm() {
 #[test]
 fn a_member_survives_a_reload_and_stops_cleanly_at_sigquit() {
     let mut cluster = Cluster::prepare(1, "");
-    cluster.start_member_after(0, "trap '' INT");
+    cluster.start_member_with_setup(0, "trap '' INT");
     cluster.leader();
-    assert!(ignores(cluster.pid(0), Signal::INT));
+    assert!(ignores_signal(cluster.pid(0), Signal::INT));
     for (signal, name) in [(Signal::HUP, "SIGHUP"), (Signal::USR1, "SIGUSR1"), (Signal::USR2, "SIGUSR2")] {
         cluster.signal(0, signal);
         eventually(name, || cluster.log(0).contains(&format!("{name} is ignored")));

@@ -1,6 +1,6 @@
 //! Member startup in a difficult environment: unknown host names, missing addresses, and a log that nobody reads.
 
-use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, own_address};
+use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, unique_loopback_address};
 use iosdb_client::driver::ask_report;
 use iosdb_core::{NodeId, Span};
 use rustix::process::Signal;
@@ -94,7 +94,7 @@ impl SingleMember {
     /// `make_config` returns the text of the configuration file. Members other than n0 never run.
     fn new(make_config: impl FnOnce(&SingleMember) -> String) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let address = own_address();
+        let address = unique_loopback_address();
         let config = root.path().join("ios.toml");
         let single = Self { root, config, client: (address, 7200).into(), http: (address, 7300).into() };
         fs::write(&single.config, make_config(&single)).unwrap();
@@ -163,7 +163,7 @@ fn member_warns_about_a_loopback_peer_address() {
     let warning = "other members cannot reach this one";
     let _member = Process::start(&mut single.serve(&[]));
     single.wait_for(warning);
-    wait_until_open(single.client);
+    wait_until_serving(single.client);
     let mut doctor = Command::new(IOS);
     clean(&mut doctor);
     doctor.args(["doctor", "--timeout", "1s", "--endpoints", &single.client.to_string()]);
@@ -173,7 +173,7 @@ fn member_warns_about_a_loopback_peer_address() {
 
     let local = with_peers(&remote_peer.replace("192.0.2.1", "127.0.0.9"));
     let _member = Process::start(&mut local.serve(&[]));
-    wait_until_open(local.client);
+    wait_until_serving(local.client);
     assert!(!local.log().contains(warning), "all members are on this machine");
 }
 
@@ -181,7 +181,8 @@ fn member_warns_about_a_loopback_peer_address() {
 fn listen_addresses_differ_from_advertised_ones() {
     let member_section =
         "[[member]]\nid = 0\npeer = \"192.0.2.1:1\"\nclient = \"192.0.2.1:2\"\nhttp = \"192.0.2.1:3\"\n";
-    let [peer, flag_peer] = [own_address(), own_address()].map(|address| SocketAddr::from((address, 7100)));
+    let [peer, flag_peer] =
+        [unique_loopback_address(), unique_loopback_address()].map(|address| SocketAddr::from((address, 7100)));
     let from_file = SingleMember::new(|single| {
         let SingleMember { client, http, .. } = single;
         format!("{member_section}listen_peer = \"{peer}\"\nlisten_client = \"{client}\"\nlisten_http = \"{http}\"\n")
@@ -195,7 +196,7 @@ fn listen_addresses_differ_from_advertised_ones() {
     {
         let mut member = Process::start(&mut serve);
         drop(connect(peer));
-        eventually("it is ready", || get(single.http, "/readyz").0 == 200);
+        eventually("the member is ready", || get(single.http, "/readyz").0 == 200);
         let advertised = ask_report(single.client, Span::secs(5)).unwrap().client_addresses;
         assert_eq!(advertised[&NodeId(0)], "192.0.2.1:2", "clients get the advertised address");
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
@@ -205,7 +206,7 @@ fn listen_addresses_differ_from_advertised_ones() {
 #[test]
 fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
     let root = tempfile::tempdir().unwrap();
-    let address = own_address();
+    let address = unique_loopback_address();
     let serve = || {
         let log = root.path().join("log");
         let mut command = Command::new(IOS);
@@ -213,7 +214,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
         command.args(["serve", "--init", "--data"]).arg(root.path().join("n0")).current_dir(root.path());
         command.args(["--listen-peer", &format!("{address}:7100"), "--listen-client", &format!("{address}:7200")]);
         let mut member = Process::start(command.stderr(File::create(&log).unwrap()));
-        wait_until_open((address, 7200).into());
+        wait_until_serving((address, 7200).into());
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
         fs::read_to_string(&log).unwrap()
     };
@@ -227,7 +228,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
 #[test]
 fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     let mut cluster = Cluster::prepare(1, "");
-    cluster.start_member_after(0, "ulimit -n 600");
+    cluster.start_member_with_setup(0, "ulimit -n 600");
     cluster.leader();
     let address = cluster.http_address(0);
     let open = |_| {
@@ -242,11 +243,11 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         let value = metrics.lines().find_map(|line| line.strip_prefix("ios_client_connections_evicted_total "));
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
-    eventually("idle connections make room", || evicted() > 0);
+    eventually("an idle connection is evicted", || evicted() > 0);
     connections.extend((0..200).map(open));
-    eventually("many are closed", || evicted() >= 100);
+    eventually("many connections are evicted", || evicted() >= 100);
     let lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
-    eventually("it is logged", || lines() > 0);
+    eventually("the eviction is logged", || lines() > 0);
     assert!(lines() < 8, "{}", cluster.log(0));
 }
 
@@ -256,6 +257,6 @@ fn assert_is_starting(client: SocketAddr) {
     assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
 }
 
-fn wait_until_open(client: SocketAddr) {
-    eventually("the member is open", || ask_report(client, Span::secs(5)).is_ok());
+fn wait_until_serving(client: SocketAddr) {
+    eventually("the member serves requests", || ask_report(client, Span::secs(5)).is_ok());
 }

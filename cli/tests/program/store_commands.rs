@@ -34,7 +34,7 @@ fn ios_with_stdin(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output
 }
 
 #[test]
-fn txn_prints_results_and_exits_by_its_conditions() {
+fn txn_prints_results_and_its_conditions_set_the_exit_code() {
     let cluster = start("");
     let text = "if version(a) = 0 then put a 1; incr n else get a; ls";
     check(&cluster, &["txn", text], "true; OK; 1\n", 0);
@@ -57,22 +57,22 @@ fn repl_splits_a_line_that_writes_a_key_twice() {
     let lines = "put a 1; put a 2; get a; put b 1\ndelete a; put a 3; if value(a) = 3 then put a 4; get a\n\
                  put x 1; put x y; incr x; put z 1\ncount\n";
     let output = ios_with_stdin(&cluster, &[], lines.as_bytes());
-    let error = "OK; OK; error: the value of \"x\" is not a whole number of 64 bits";
+    let error = "OK; OK; error: the value of \"x\" is not a 64-bit integer";
     let expected = format!("OK; OK; 2; OK\nOK; OK; true; OK; 4\n{error}\n3\n");
     assert_eq!((String::from_utf8(output.stdout).unwrap(), output.status.code()), (expected, Some(1)));
 }
 
 #[test]
-fn incr_adds_to_numbers_and_errors_name_the_key() {
+fn incr_adds_to_numbers_and_errors_include_the_key() {
     let cluster = start("");
     check(&cluster, &["incr", "n"], "1\n", 0);
     check(&cluster, &["incr", "n", "-5"], "-4\n", 0);
     let json = "{\"key\":\"n\",\"operation\":\"increment\",\"revision\":4,\"value\":6}\n";
     check(&cluster, &["incr", "n", "10", "--json"], json, 0);
     cluster.ios(&["put", "n", "9223372036854775807"]);
-    check(&cluster, &["incr", "n"], "ios: not done: the sum for \"n\" is beyond 64 bits\n", 4);
+    check(&cluster, &["incr", "n"], "ios: not done: the sum for \"n\" overflows 64 bits\n", 4);
     cluster.ios(&["put", "n", "many"]);
-    check(&cluster, &["incr", "n"], "ios: not done: the value of \"n\" is not a whole number of 64 bits\n", 4);
+    check(&cluster, &["incr", "n"], "ios: not done: the value of \"n\" is not a 64-bit integer\n", 4);
     let (_, stderr, code) = ios(&cluster, &["incr", "n", "one"]);
     assert!(stderr.contains("invalid value 'one' for '[N]'") && code == 2, "{stderr}");
 }
@@ -96,7 +96,7 @@ fn old_revisions_are_readable_until_they_are_compacted() {
     check(
         &cluster,
         &["get", "b", "--keys-only"],
-        "ios: --limit and --keys-only belong to: ios get --prefix PREFIX\n",
+        "ios: --limit and --keys-only need a range, such as: ios get --prefix PREFIX\n",
         2,
     );
     let future = "ios: not done: that revision is in the future; the current one is 3\n";
@@ -135,7 +135,7 @@ fn lease_deletes_its_keys_unless_kept_alive() {
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.ios(&["put", "kept", "1", "--lease", &kept]);
     cluster.ios(&["put", "left", "1", "--lease", &abandoned]);
-    eventually("the lease ends that is not refreshed", || ios(&cluster, &["exists", "left"]).2 == 3);
+    eventually("the unrefreshed lease expires", || ios(&cluster, &["exists", "left"]).2 == 3);
     check(&cluster, &["exists", "kept"], "true\n", 0);
     cluster.ios(&["lease", "revoke", &kept]);
     let output = keeper.wait_with_output().unwrap();
@@ -241,7 +241,7 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
 fn an_idle_member_returns_the_memory_of_a_compacted_history() {
     // Without snapshots, the history is the only memory that becomes free.
     let mut cluster = Cluster::prepare(1, "[node]\nsnapshot_growth = 0");
-    cluster.start_member_after(0, "export MIMALLOC_PURGE_DELAY=2000");
+    cluster.start_member_with_setup(0, "export MIMALLOC_PURGE_DELAY=2000");
     cluster.leader();
     let load = "bench run --clients 4 --keys 1 --value-size 32768 --requests 2000 --warm-up 0s";
     cluster.ios(&load.split(' ').collect::<Vec<_>>());

@@ -9,13 +9,13 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
     write_certificates(cluster.root.path(), vec![cluster.addresses[0].to_string()]);
     let root = cluster.root.path().display();
     let export_tls_paths = format!("export IOS_NODE_ETCD_CERTIFICATE={root}/cert IOS_NODE_ETCD_KEY={root}/key");
-    cluster.start_member_after(0, &export_tls_paths);
+    cluster.start_member_with_setup(0, &export_tls_paths);
     cluster.leader();
     drop(connect(cluster.etcd_address(0)));
     for _ in 0..100 {
         connect(cluster.etcd_address(0)).write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
     }
-    eventually("all are counted, but not the probe", || {
+    eventually("all failed handshakes are counted, but not the connection that sent nothing", || {
         get(cluster.http_address(0), "/metrics").1.contains("\nios_tls_handshake_failures_total 100\n")
     });
     eventually("the cause is logged", || cluster.log(0).contains("the client does not speak TLS"));

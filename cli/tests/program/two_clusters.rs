@@ -30,7 +30,7 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
     ours.kill(0);
     let (peer, client) = (ours.peer_address(0), ours.client_address(0));
     let config = |_: &[_]| format!("[[member]]\nid = 0\npeer = \"{peer}\"\nclient = \"{client}\"\n");
-    let mut foreign = Cluster::prepare_at(vec![ours.addresses[0]], config);
+    let mut foreign = Cluster::prepare_on_hosts(vec![ours.addresses[0]], config);
     foreign.start_member(0);
     foreign.leader();
     (ours, foreign)

@@ -50,7 +50,7 @@ fn a_member_that_lost_its_directory_leaves_the_others_healthy() {
         "{findings}"
     );
     cluster.signal(lost, Signal::TERM);
-    assert_eq!(cluster.wait(lost), Some(0), "it stops cleanly");
+    assert_eq!(cluster.wait(lost), Some(0), "the member stops cleanly");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `ios watch` and the watches of the Rust client, against real members.
 
 use crate::{
-    claims::{Running, one_member, wait_for_lines},
+    claims::{RunningCommand, one_member, wait_for_lines},
     fixture::{Cluster, eventually, pages::transcript},
 };
 use iosdb_client::Store;
@@ -16,7 +16,7 @@ use std::{
 struct WatchProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
-    _errors: BufReader<ChildStderr>,
+    _stderr: BufReader<ChildStderr>,
 }
 
 impl WatchProcess {
@@ -29,7 +29,7 @@ impl WatchProcess {
         errors.read_line(&mut first).unwrap();
         assert!(first.starts_with("watching from revision "), "{first}");
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, lines, _errors: errors }
+        Self { child, lines, _stderr: errors }
     }
 
     fn line(&mut self) -> String {
@@ -85,7 +85,7 @@ fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "1"]);
     let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";
-    let _watcher = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
+    let _watcher = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", script]);
     let runs = |count| wait_for_lines(&cluster, "runs", count);
     let start_revision: u64 = runs(1)[0].strip_prefix("start,,").unwrap().parse().unwrap();
     for key in ["conf/a", "conf/b", "conf/c"] {
@@ -104,7 +104,7 @@ fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
 #[test]
 fn a_failed_command_is_retried_with_backoff() {
     let (cluster, _) = one_member();
-    let watcher = Running::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
+    let watcher = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
     watcher.wait_for_notice("exit code 7; it runs again in 1s");
     watcher.wait_for_notice("exit code 7; it runs again in 2s");
     wait_for_lines(&cluster, "runs", 2);
@@ -116,7 +116,8 @@ fn watch_command_continues_after_compaction() {
     (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
     let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
     cluster.ios(&["compact", &latest["revision"].to_string()]);
-    let watcher = Running::start(&cluster, &["watch", "conf/", "--from", "1", "--exec", "echo $IOS_KEY >> runs"]);
+    let watcher =
+        RunningCommand::start(&cluster, &["watch", "conf/", "--from", "1", "--exec", "echo $IOS_KEY >> runs"]);
     watcher.wait_for_notice("changes were missed");
     cluster.ios(&["put", "conf/b", "1"]);
     eventually("the command gets the key", || wait_for_lines(&cluster, "runs", 1).contains(&"conf/b".to_owned()));

@@ -9,20 +9,20 @@ type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// Without a cycle, a reader can understand the modules of a crate one after the other. Imports in tests are ignored.
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (root, text) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
+    for (root, text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {
         let src_dir = &root[..=root.rfind('/').expect("a crate root is in a folder")];
         let imports = imports(tree, src_dir, text);
         let cycles = imports.keys().filter_map(|module| shortest_cycle(&imports, module));
         // Reports each cycle once, at its alphabetically first module.
         let cycles = cycles.filter(|cycle| cycle.iter().min() == cycle.first());
-        problems.extend(cycles.map(|cycle| format!("{src_dir}: import circle {}", cycle.join(" -> "))));
+        problems.extend(cycles.map(|cycle| format!("{src_dir}: import cycle {}", cycle.join(" -> "))));
     }
     problems
 }
 
 fn imports<'a>(tree: &'a Tree, src_dir: &str, root_text: &'a str) -> Imports<'a> {
     let top_module = |file: &'a str| file.split(['/', '.']).next().expect("a split has a first part");
-    let files = tree.ending(".rs").filter_map(|(path, text)| Some((path.strip_prefix(src_dir)?, text)));
+    let files = tree.files_with_suffix(".rs").filter_map(|(path, text)| Some((path.strip_prefix(src_dir)?, text)));
     let is_module = |file: &str| !file.contains("tests") && !["lib.rs", "main.rs"].contains(&file);
     let files: Vec<(&str, &str)> = files.filter(|(file, _)| is_module(file)).collect();
     // Maps each name at the crate root to its top-level module. The names are the re-exports and the modules
@@ -111,5 +111,5 @@ fn cycles_are_found_through_use_groups_super_paths_and_reexports() {
         ("x/src/c/mod.rs", "use super::Inner;\n"),
         ("x/src/c/tests.rs", "use crate::b;\n"),
     ]);
-    assert_eq!(import_cycles(&tree), ["x/src/: import circle a -> b -> c -> a"]);
+    assert_eq!(import_cycles(&tree), ["x/src/: import cycle a -> b -> c -> a"]);
 }

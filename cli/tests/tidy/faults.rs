@@ -1,4 +1,4 @@
-//! Checks the page that lists the Go prototype's faults. Every row must name tests that exist, and every test named
+//! Checks the page that lists the Go prototype's faults. Every row must list tests that exist, and every test named
 //! after a fault must be listed.
 
 use crate::tree::Tree;
@@ -6,37 +6,37 @@ use crate::tree::Tree;
 /// The page that lists the faults.
 pub const PAGE: &str = "docs/prototype-faults.md";
 /// Number of faults on the page. A fault is never removed from the page, because it could come back.
-pub const FAULTS: usize = 23;
+pub const FAULT_COUNT: usize = 23;
 
 /// One row of the table: the regression tests of a fault, and how it was reintroduced to check that they catch it.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,
-    put_back: &'a str,
+    reintroduction: &'a str,
 }
 
-/// Checks that the page and the source tree name the same tests.
+/// Checks that the page and the source tree have the same tests.
 pub fn prototype_faults(tree: &Tree) -> Vec<String> {
     let page = tree.files.get(PAGE).map_or("", String::as_str);
     let rows: Vec<Row> = page.lines().filter_map(parse_row).collect();
     let mut problems = Vec::new();
-    if rows.iter().map(|row| row.number.to_string()).ne((1..=FAULTS).map(|number| number.to_string())) {
-        problems.push(format!("{PAGE}: has not one row for each of the {FAULTS} faults, in their order"));
+    if rows.iter().map(|row| row.number.to_string()).ne((1..=FAULT_COUNT).map(|number| number.to_string())) {
+        problems.push(format!("{PAGE}: does not have one row for each of the {FAULT_COUNT} faults, in their order"));
     }
-    for Row { number, tests, put_back } in &rows {
+    for Row { number, tests, reintroduction } in &rows {
         if tests.is_empty() {
-            problems.push(format!("{PAGE}: fault {number} has no test that keeps it out"));
+            problems.push(format!("{PAGE}: fault {number} has no regression test"));
         }
         let missing = tests.iter().filter(|test| !exists(tree, test));
-        problems.extend(missing.map(|test| format!("{PAGE}: fault {number} names {test}, which does not exist")));
-        let edited = quoted(put_back).next().filter(|file| tree.files.contains_key(*file));
+        problems.extend(missing.map(|test| format!("{PAGE}: fault {number} lists {test}, which does not exist")));
+        let edited = backticked(reintroduction).next().filter(|file| tree.files.contains_key(*file));
         if edited.is_none() {
-            problems.push(format!("{PAGE}: fault {number} does not say in which file it was put back"));
+            problems.push(format!("{PAGE}: fault {number} does not say in which file it was reintroduced"));
         }
     }
     for (number, test) in named_after_faults(tree) {
         if !rows.iter().any(|row| row.number == number && row.tests.contains(&test.as_str())) {
-            problems.push(format!("{PAGE}: {test} is named after fault {number}, whose row does not name it"));
+            problems.push(format!("{PAGE}: {test} is named after fault {number}, whose row does not list it"));
         }
     }
     problems
@@ -45,12 +45,12 @@ pub fn prototype_faults(tree: &Tree) -> Vec<String> {
 /// Parses `| number | fault | tests | how it was reintroduced, and what failed |`.
 fn parse_row(line: &str) -> Option<Row<'_>> {
     let cells: Vec<&str> = line.strip_prefix('|')?.strip_suffix('|')?.split(" | ").map(str::trim).collect();
-    let [number, _, tests, put_back] = cells[..] else { return None };
+    let [number, _, tests, reintroduction] = cells[..] else { return None };
     number.parse::<usize>().ok()?;
-    Some(Row { number, tests: quoted(tests).collect(), put_back })
+    Some(Row { number, tests: backticked(tests).collect(), reintroduction })
 }
 
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
+fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 

@@ -1,6 +1,6 @@
-//! The rules for documentation pages: every file that they name exists, and README.md and ARCHITECTURE.md are short.
+//! The rules for documentation pages: every file they mention exists, and README.md and ARCHITECTURE.md are short.
 
-use crate::tree::{IGNORED, Tree};
+use crate::tree::{GENERATED_FOLDERS, Tree};
 
 /// Pages with a size limit in bytes.
 const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 12 << 10)];
@@ -17,14 +17,14 @@ pub fn short_pages(tree: &Tree) -> Vec<String> {
         .collect()
 }
 
-/// Every file or folder that a page names or links to exists.
-pub fn named_files(tree: &Tree) -> Vec<String> {
+/// Every file or folder that a page mentions or links to exists.
+pub fn referenced_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (page, text) in tree.ending(".md") {
+    for (page, text) in tree.files_with_suffix(".md") {
         let folder = page.rsplit_once('/').map_or(String::new(), |(folder, _)| format!("{folder}/"));
-        for quoted in quoted(text).filter(|quoted| is_path(tree, quoted)) {
-            if !exists(tree, quoted) && !exists(tree, &format!("{folder}{quoted}")) {
-                problems.push(format!("{page}: names {quoted}, which does not exist"));
+        for backticked in backticked(text).filter(|backticked| is_path(tree, backticked)) {
+            if !exists(tree, backticked) && !exists(tree, &format!("{folder}{backticked}")) {
+                problems.push(format!("{page}: mentions {backticked}, which does not exist"));
             }
         }
         for target in link_targets(text).filter(|target| !target.is_empty() && !target.contains("://")) {
@@ -36,7 +36,7 @@ pub fn named_files(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// Checks the recipes in ARCHITECTURE.md. A recipe names files, and the items listed after a file must exist in it.
+/// Checks the recipes in ARCHITECTURE.md. A recipe lists files, and the items listed after a file must exist in it.
 pub fn recipes(tree: &Tree) -> Vec<String> {
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
     let Some((_, recipes)) = page.split_once(RECIPES_HEADING) else {
@@ -46,13 +46,13 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
     for row in recipes.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| ")) {
         let Some((_, locations)) = row.trim_matches([' ', '|']).split_once(" | ") else { continue };
         let mut file = None;
-        for name in quoted(locations) {
+        for name in backticked(locations) {
             if exists(tree, name) {
                 file = tree.files.get(name).map(|text| (name, text));
             } else if let Some((path, text)) = file
                 && !text.contains(name)
             {
-                problems.push(format!("ARCHITECTURE.md: sends readers to `{name}` in {path}, which is not there"));
+                problems.push(format!("ARCHITECTURE.md: refers to `{name}` in {path}, which does not contain it"));
             }
         }
     }
@@ -60,7 +60,7 @@ pub fn recipes(tree: &Tree) -> Vec<String> {
 }
 
 /// The texts between backticks.
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
+fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
@@ -68,7 +68,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 /// or run do not count.
 fn is_path(tree: &Tree, text: &str) -> bool {
     let Some((folder, rest)) = text.split_once('/') else { return false };
-    let is_generated = text.split('/').any(|part| IGNORED.contains(&part));
+    let is_generated = text.split('/').any(|part| GENERATED_FOLDERS.contains(&part));
     !rest.contains(|c: char| "*<>{}: \n".contains(c)) && !is_generated && exists(tree, &format!("{folder}/"))
 }
 

@@ -45,7 +45,7 @@ fn page_of_faults() -> String {
         let extra_test = if number == 2 { ", `sim/src/f.rs::f02_it_stays_away`" } else { "" };
         format!("| {number} | bad | `scenarios/calm.ios`{extra_test} | in `core/src/lib.rs`: so |\n")
     };
-    let rows: String = (1..=faults::FAULTS).map(row).collect();
+    let rows: String = (1..=faults::FAULT_COUNT).map(row).collect();
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
 }
 
@@ -79,12 +79,12 @@ fn every_rule_fires() {
     ];
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
-    let terse = "/// Its id.\n\n".repeat(rules::TERSE_MAX + 1);
+    let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let oversized = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let cases: [(rules::Rule, &str, &str, &str); 40] = [
-        (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "opens without"),
-        (rules::headers, "sim/src/a.rs", "// A comment.\n", "opens without"),
+        (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
+        (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
         (rules::leftovers, "sim/src/a.rs", half_done, "a.rs:3"),
         (rules::leftovers, "sim/src/a.rs", skipped, "a.rs:3"),
@@ -94,35 +94,45 @@ fn every_rule_fires() {
         (rules::vague_names, "sim/src/utils.rs", "", "does not say what is in it"),
         (rules::vague_names, "sim/src/common/mod.rs", "", "does not say what is in it"),
         (rules::std_in_core, "core/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
-        (rules::std_in_core, "core/store/src/lib.rs", "//! Store.\n", "`#![no_std]` is gone"),
-        (rules::std_in_core, "core/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is gone"),
+        (rules::std_in_core, "core/store/src/lib.rs", "//! Store.\n", "`#![no_std]` is missing"),
+        (rules::std_in_core, "core/src/lib.rs", "//! Core.\n#![no_std]\n", "`#![forbid(unsafe_code)]` is missing"),
         (rules::service_in_the_protocol, "core/src/client/a.rs", "fn f<S: Service>() {}\n", "a.rs:1"),
         (rules::service_in_the_protocol, "core/src/wire/a.rs", "//! W.\nfn f(s: &dyn Service) {}\n", "a.rs:2"),
         (rules::protocols_in_the_event_loop, "runtime/src/event_loop.rs", "//! Serves HTTP.\n", "must not know http"),
-        (rules::linter_files, "core/clippy.toml", "", "one linter file"),
+        (rules::linter_files, "core/clippy.toml", "", "may have a linter file"),
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
         (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
-        (rules::arrows, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
-        (rules::arrows, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the arrow `iosdb-server ->`"),
-        (rules::arrows, "ARCHITECTURE.md", "iosdb-core -> sim\n", "draws `iosdb-core -> sim`, which is not so"),
-        (pages::named_files, "README.md", "see `core/src/gone.rs`\n", "names core/src/gone.rs"),
-        (pages::named_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
-        (pages::named_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),
-        (pages::named_files, "docs/a.md", "see `core/gone/`\n", "names core/gone/"),
+        (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
+        (
+            rules::dependency_graph,
+            "runtime/Cargo.toml",
+            &manifest("iosdb-server", &[]),
+            "lacks the dependency `iosdb-server ->`",
+        ),
+        (
+            rules::dependency_graph,
+            "ARCHITECTURE.md",
+            "iosdb-core -> sim\n",
+            "shows `iosdb-core -> sim`, which differs from the manifests",
+        ),
+        (pages::referenced_files, "README.md", "see `core/src/gone.rs`\n", "mentions core/src/gone.rs"),
+        (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
+        (pages::referenced_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),
+        (pages::referenced_files, "docs/a.md", "see `core/gone/`\n", "mentions core/gone/"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
         (pages::short_pages, "README.md", &oversized, "README.md: 10000 bytes, more than 8192"),
         (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
-        (faults::prototype_faults, faults::PAGE, &renumbered, "has not one row for each"),
-        (faults::prototype_faults, faults::PAGE, &missing_test, "fault 1 names scenarios/gone.ios"),
-        (faults::prototype_faults, faults::PAGE, &no_tests, "fault 1 has no test"),
+        (faults::prototype_faults, faults::PAGE, &renumbered, "does not have one row for each"),
+        (faults::prototype_faults, faults::PAGE, &missing_test, "fault 1 lists scenarios/gone.ios"),
+        (faults::prototype_faults, faults::PAGE, &no_tests, "fault 1 has no regression test"),
         (faults::prototype_faults, faults::PAGE, &missing_file, "fault 1 does not say in which"),
-        (faults::prototype_faults, "sim/src/f.rs", not_a_test, "fault 2 names sim/src/f.rs::f02_it_stays_away, which"),
+        (faults::prototype_faults, "sim/src/f.rs", not_a_test, "fault 2 lists sim/src/f.rs::f02_it_stays_away, which"),
         (faults::prototype_faults, "sim/src/g.rs", unlisted, "g.rs::f07_nobody_knows is named after fault 7, whose"),
         (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
-        (rules::gate, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
+        (rules::ci_runs_readme_commands, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
     for (rule, path, text, expected) in cases {
         let problems = check(rule, path, text);

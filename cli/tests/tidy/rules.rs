@@ -3,7 +3,7 @@
 use crate::{
     cycles::import_cycles,
     faults::prototype_faults,
-    pages::{named_files, recipes, short_pages},
+    pages::{recipes, referenced_files, short_pages},
     tree::Tree,
 };
 use std::collections::BTreeSet;
@@ -22,30 +22,30 @@ pub const ALL: [Rule; 18] = [
     protocols_in_the_event_loop,
     linter_files,
     manifests,
-    arrows,
+    dependency_graph,
     import_cycles,
-    named_files,
+    referenced_files,
     recipes,
     short_pages,
     scenarios,
     prototype_faults,
-    gate,
+    ci_runs_readme_commands,
 ];
 
 /// Every Rust file begins with a header that says what it is for.
 pub fn headers(tree: &Tree) -> Vec<String> {
-    let headerless = tree.ending(".rs").filter(|(_, text)| !text.starts_with("//! "));
-    headerless.map(|(path, _)| format!("{path}: opens without a `//!` header that says what it is for")).collect()
+    let headerless = tree.files_with_suffix(".rs").filter(|(_, text)| !text.starts_with("//! "));
+    headerless.map(|(path, _)| format!("{path}: does not begin with a `//!` header that says what it is for")).collect()
 }
 
 /// The maximum number of doc comments with only one or two words. Most such comments just repeat the name.
-pub const TERSE_MAX: usize = 10;
+pub const TERSE_COMMENTS_MAX: usize = 10;
 
 /// Doc comments carry information, such as a unit, a bound or a reason. Help texts of options count too.
 pub fn terse_comments(tree: &Tree) -> Vec<String> {
     let is_doc = |line: &&str| (line.starts_with("///") && !line.starts_with("////")) || line.starts_with("//!");
     let mut terse = Vec::new();
-    for (path, text) in tree.ending(".rs") {
+    for (path, text) in tree.files_with_suffix(".rs") {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         for comment in lines.split(|line| !is_doc(line)).filter(|comment| !comment.is_empty()) {
             let words: Vec<&str> = comment.iter().flat_map(|line| line[3..].split_whitespace()).collect();
@@ -54,10 +54,14 @@ pub fn terse_comments(tree: &Tree) -> Vec<String> {
             }
         }
     }
-    if terse.len() <= TERSE_MAX {
+    if terse.len() <= TERSE_COMMENTS_MAX {
         return Vec::new();
     }
-    vec![format!("{} doc comments of one or two words, more than {TERSE_MAX}:\n{}", terse.len(), terse.join("\n"))]
+    vec![format!(
+        "{} doc comments of one or two words, more than {TERSE_COMMENTS_MAX}:\n{}",
+        terse.len(),
+        terse.join("\n")
+    )]
 }
 
 /// Nothing is left half done, skipped, or tied to one machine. (The forbidden words are split in two, so that this file
@@ -88,7 +92,7 @@ pub fn leftovers(tree: &Tree) -> Vec<String> {
 /// they may be longer.
 pub fn long_lines(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".rs") {
+    for (path, text) in tree.files_with_suffix(".rs") {
         let mut in_raw_string = false;
         for (line, number) in text.lines().zip(1..) {
             let is_row = line.starts_with("//! |") || line.trim_start().starts_with("/// |");
@@ -107,25 +111,27 @@ pub fn long_lines(tree: &Tree) -> Vec<String> {
 pub fn vague_names(tree: &Tree) -> Vec<String> {
     const VAGUE: [&str; 8] = ["utils", "util", "common", "helpers", "helper", "types", "misc", "shared"];
     let is_vague = |path: &str| path.split(['/', '.']).any(|part| VAGUE.contains(&part));
-    let vague = tree.ending(".rs").filter(|(path, _)| is_vague(path));
+    let vague = tree.files_with_suffix(".rs").filter(|(path, _)| is_vague(path));
     vague.map(|(path, _)| format!("{path}: the name does not say what is in it")).collect()
 }
 
 /// The core and the store stay `no_std`, so that the compiler keeps clocks, threads and files out of them.
 pub fn std_in_core(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("core/") && path.contains("/src/")) {
+    for (path, text) in
+        tree.files_with_suffix(".rs").filter(|(path, _)| path.starts_with("core/") && path.contains("/src/"))
+    {
         let mut previous_line = "";
         for (line, number) in text.lines().zip(1..) {
             if line.contains("extern crate std") && previous_line.trim() != "#[cfg(test)]" {
-                problems.push(format!("{path}:{number}: std belongs to the core only under cfg(test)"));
+                problems.push(format!("{path}:{number}: the core may use std only under cfg(test)"));
             }
             previous_line = line;
         }
         if path.ends_with("/src/lib.rs") {
             let missing =
                 ["#![no_std]", "#![forbid(unsafe_code)]"].into_iter().filter(|attribute| !text.contains(attribute));
-            problems.extend(missing.map(|attribute| format!("{path}: `{attribute}` is gone")));
+            problems.extend(missing.map(|attribute| format!("{path}: `{attribute}` is missing")));
         }
     }
     problems
@@ -138,7 +144,7 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     const PATTERNS: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
     for (path, text) in
-        tree.ending(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|folder| path.starts_with(folder)))
+        tree.files_with_suffix(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|folder| path.starts_with(folder)))
     {
         let code = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
         let violations = code.filter(|(line, _)| PATTERNS.iter().any(|pattern| line.contains(pattern)));
@@ -151,7 +157,7 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
 /// The event loop only exchanges messages with the code that serves clients, and knows none of the client protocols.
 pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
+    for (path, text) in tree.files_with_suffix(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
         for (line, number) in text.to_lowercase().lines().zip(1..) {
             let words = ["etcd", "http", "metrics"].into_iter().filter(|word| line.contains(word));
             problems.extend(words.map(|word| format!("{path}:{number}: the event loop must not know {word}")));
@@ -164,7 +170,7 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
-    nested.map(|path| format!("{path}: one linter file for the workspace, at its root")).collect()
+    nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
 /// Every workspace member takes lints and dependencies from the workspace, and only the core may be published.
@@ -179,14 +185,16 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
             problems.push(format!("{name}: is not `publish = false`"));
         }
         for (dependency, _) in dependencies(&manifest).filter(|(_, spec)| spec.get("workspace").is_none()) {
-            problems.push(format!("{name}: {dependency} is not taken from the workspace, where its reason is"));
+            problems.push(format!(
+                "{name}: {dependency} is not taken from the workspace, which documents why each is needed"
+            ));
         }
     }
     problems
 }
 
 /// The dependency graph in ARCHITECTURE.md matches the manifests, and respects the layering.
-pub fn arrows(tree: &Tree) -> Vec<String> {
+pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
     // The page leaves out test dependencies, and dependencies that are implied by others.
@@ -207,7 +215,7 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
         for used in &used {
             let (from, to) = (name.as_str(), used.as_str());
             if !may_depend(from, to) {
-                problems.push(format!("{from} must not depend on {to}: arrows point toward the core"));
+                problems.push(format!("{from} must not depend on {to}: dependencies must point toward the core"));
             }
         }
         let implied: BTreeSet<&str> = direct(name).into_iter().flat_map(direct).collect();
@@ -221,9 +229,12 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect();
     let expected: BTreeSet<String> = expected.into_iter().collect();
-    problems.extend(expected.difference(&drawn).map(|arrow| format!("ARCHITECTURE.md lacks the arrow `{arrow}`")));
-    problems
-        .extend(drawn.difference(&expected).map(|arrow| format!("ARCHITECTURE.md draws `{arrow}`, which is not so")));
+    problems.extend(expected.difference(&drawn).map(|arrow| format!("ARCHITECTURE.md lacks the dependency `{arrow}`")));
+    problems.extend(
+        drawn
+            .difference(&expected)
+            .map(|arrow| format!("ARCHITECTURE.md shows `{arrow}`, which differs from the manifests")),
+    );
     problems
 }
 
@@ -247,13 +258,13 @@ fn may_depend(from: &str, to: &str) -> bool {
 /// checked in.
 pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {
+    for (path, text) in tree.files_with_suffix(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {
         let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or("").trim());
         if !lines.any(|line| line == "expect ok") {
             problems.push(format!("{path}: does not say `expect ok`"));
         }
         if !text.lines().any(|line| line.starts_with('#')) {
-            problems.push(format!("{path}: tells no story"));
+            problems.push(format!("{path}: has no comment that explains it"));
         }
     }
     problems
@@ -261,7 +272,7 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
 
 /// The CI script `.ci/run` must run the commands of the README. There are two exceptions. `ios dev` runs until it is
 /// stopped, so it has its own test. The comparison with other systems must run, but may have different arguments.
-pub fn gate(tree: &Tree) -> Vec<String> {
+pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);
     let (readme, ci_script) = (text("README.md"), text(".ci/run"));
@@ -285,7 +296,7 @@ const NON_MEMBERS: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {
     let mut members = Vec::new();
     for (path, text) in
-        tree.ending("/Cargo.toml").filter(|(path, _)| !NON_MEMBERS.iter().any(|dir| path.starts_with(dir)))
+        tree.files_with_suffix("/Cargo.toml").filter(|(path, _)| !NON_MEMBERS.iter().any(|dir| path.starts_with(dir)))
     {
         let manifest: toml::Table = text.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
         let name = manifest["package"]["name"].as_str().expect("a package has a name").to_string();

@@ -10,8 +10,8 @@ pub struct Tree {
     pub files: BTreeMap<String, String>,
 }
 
-/// Generated files and folders, which the rules ignore.
-pub const IGNORED: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
+/// Generated folders, which the rules ignore.
+pub const GENERATED_FOLDERS: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
 
 impl Tree {
     /// The tree this test was built from.
@@ -28,7 +28,7 @@ impl Tree {
             let name = entry.file_name().into_string().expect("file names in the workspace are UTF-8");
             let path = format!("{prefix}{name}");
             if entry.path().is_dir() {
-                if !IGNORED.contains(&name.as_str()) {
+                if !GENERATED_FOLDERS.contains(&name.as_str()) {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
@@ -44,7 +44,7 @@ impl Tree {
     }
 
     /// The files whose path ends with `suffix`.
-    pub fn ending(&self, suffix: &str) -> impl Iterator<Item = (&str, &str)> {
+    pub fn files_with_suffix(&self, suffix: &str) -> impl Iterator<Item = (&str, &str)> {
         self.files
             .iter()
             .filter(move |(path, _)| path.ends_with(suffix))

@@ -13,12 +13,13 @@ use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 
 const NODES: u8 = 3;
 const LEADER: NodeId = NodeId(0);
-const IN_FLIGHT: u64 = 64;
+const IN_FLIGHT_MAX: u64 = 64;
 const CONNECTION: ConnectionId = ConnectionId(1);
 
 fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
-    let draft = ConfigurationDraft { members, window: IN_FLIGHT, session_ttl: Span::secs(3600), ..Default::default() };
+    let draft =
+        ConfigurationDraft { members, window: IN_FLIGHT_MAX, session_ttl: Span::secs(3600), ..Default::default() };
     let mut options = Options { max_batch: batch_size, ..Options::default() };
     options.journal.persistence = Persistence::None;
     NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
@@ -65,7 +66,7 @@ impl BenchReplica {
 /// Three replicas that agree on batches without executing them.
 pub struct ReplicaCluster {
     members: Vec<BenchReplica>,
-    spare: Vec<Output>,
+    spare_outputs: Vec<Output>,
     now: Time,
     leader: usize,
 }
@@ -81,11 +82,11 @@ impl ReplicaCluster {
             let (journal, recovered) = Journal::open(NodeId(node), genesis, options, disk).expect("a fresh disk opens");
             let mut rng = ChaCha8Rng::seed_from_u64(u64::from(node));
             let genesis = EpochConfiguration::genesis(config.configuration.clone());
-            let voting = (ConfigurationHistory::new(config.configuration.clone()), genesis);
-            let replica = Replica::new(&config, recovered, voting, journal.ticket(), Time::ZERO, &mut rng);
+            let configurations = (ConfigurationHistory::new(config.configuration.clone()), genesis);
+            let replica = Replica::new(&config, recovered, configurations, journal.ticket(), Time::ZERO, &mut rng);
             BenchReplica { replica, journal, rng, applied: Index::ZERO, out: Vec::new() }
         });
-        let mut cluster = Self { members: members.collect(), spare: Vec::new(), now: Time::ZERO, leader: 0 };
+        let mut cluster = Self { members: members.collect(), spare_outputs: Vec::new(), now: Time::ZERO, leader: 0 };
         cluster.elect();
         cluster
     }
@@ -94,31 +95,31 @@ impl ReplicaCluster {
         for member in &mut self.members {
             member.turn(Time::ZERO, Replica::start);
             for peer in 0..NODES {
-                if NodeId(peer) != member_id(member) {
+                if NodeId(peer) != member.replica.id() {
                     member.turn(Time::ZERO, |replica, turn| replica.link(turn, NodeId(peer), true, true));
                 }
             }
         }
         while !self.members.iter().any(|member| member.replica.role() == Role::Leader) {
-            self.exchange();
+            self.deliver_all();
             self.now =
                 self.members.iter().map(|member| member.replica.deadline(self.now, None)).min().expect("has members");
             for member in &mut self.members {
                 member.turn(self.now, Replica::wake);
             }
         }
-        self.exchange();
+        self.deliver_all();
         let is_leader = |member: &BenchReplica| member.replica.role() == Role::Leader;
         self.leader = self.members.iter().position(is_leader).expect("a leader was elected");
     }
 
     /// Delivers messages until none is left.
-    fn exchange(&mut self) {
+    fn deliver_all(&mut self) {
         let mut delivered = true;
         while std::mem::take(&mut delivered) {
             for from in 0..self.members.len() {
                 self.members[from].settle(self.now);
-                let mut out = std::mem::replace(&mut self.members[from].out, std::mem::take(&mut self.spare));
+                let mut out = std::mem::replace(&mut self.members[from].out, std::mem::take(&mut self.spare_outputs));
                 for output in out.drain(..) {
                     let Output::Send { to, message } = output else { continue };
                     delivered = true;
@@ -126,7 +127,7 @@ impl ReplicaCluster {
                     to.without(last).iter().for_each(|to| self.deliver(from, to, message.clone()));
                     self.deliver(from, last, message);
                 }
-                self.spare = out;
+                self.spare_outputs = out;
             }
         }
     }
@@ -143,7 +144,7 @@ impl ReplicaCluster {
         let target = self.members[self.leader].applied.plus(commits);
         let mut sequence = 0;
         while self.members[self.leader].applied < target {
-            for _ in 0..IN_FLIGHT {
+            for _ in 0..IN_FLIGHT_MAX {
                 let now = self.now;
                 let member = &mut self.members[self.leader];
                 for _ in 0..batch_size {
@@ -163,27 +164,23 @@ impl ReplicaCluster {
                 }
                 member.turn(now, |replica, turn| replica.end_turn(turn, None, &|_, _| false));
             }
-            self.exchange();
+            self.deliver_all();
         }
     }
-}
-
-fn member_id(member: &BenchReplica) -> NodeId {
-    member.replica.id()
 }
 
 // ---- The whole node.
 
 /// Three complete nodes.
 pub struct NodeCluster {
-    cluster: RamCluster<Store, Replies>,
+    cluster: RamCluster<Store, ReplyCounter>,
     session: SessionId,
 }
 
 /// Counts the replies to the client.
-struct Replies(u64);
+struct ReplyCounter(u64);
 
-impl StepObserver for Replies {
+impl StepObserver for ReplyCounter {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
@@ -199,12 +196,12 @@ impl NodeCluster {
     /// A cluster with a leader, and `batch_size` requests in each batch.
     pub fn new(batch_size: usize) -> Self {
         let NodeConfig { configuration, options, .. } = config(0, batch_size);
-        let mut cluster = RamCluster::formatted(configuration, options, Store::default(), Replies(0));
+        let mut cluster = RamCluster::formatted(configuration, options, Store::default(), ReplyCounter(0));
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
         // Without a disk, only the leader has work at the end of a turn.
-        cluster.holds_turn = true;
+        cluster.defers_end_of_turn = true;
         Self { cluster, session }
     }
 
@@ -216,7 +213,7 @@ impl NodeCluster {
         let target = cluster.observer.0 + commits * batch_size as u64;
         let mut sequence = 0;
         // A session has at most 64 requests in flight.
-        let rounds = IN_FLIGHT / batch_size as u64;
+        let rounds = IN_FLIGHT_MAX / batch_size as u64;
         while cluster.observer.0 < target {
             let acked = Sequence(sequence);
             for _ in 0..rounds {

@@ -19,32 +19,38 @@ const RUNS: usize = 5;
 /// Usage: `cargo bench --workspace --bench agreement [-- replica|replica-1|replica-16|node|node-1|node-16 ...]`
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
-    let is_wanted = |layer: &str, batch: usize| {
-        wanted.is_empty() || wanted.iter().any(|name| *name == layer || *name == format!("{layer}-{batch}"))
+    let is_wanted = |layer: &str, batch_size: usize| {
+        wanted.is_empty() || wanted.iter().any(|name| *name == layer || *name == format!("{layer}-{batch_size}"))
     };
-    for batch in [1, 16] {
-        if is_wanted("replica", batch) {
-            report("replica", batch, 400_000 * batch as u64, ReplicaCluster::new, ReplicaCluster::run);
+    for batch_size in [1, 16] {
+        if is_wanted("replica", batch_size) {
+            report("replica", batch_size, 400_000 * batch_size as u64, ReplicaCluster::new, ReplicaCluster::run);
         }
     }
-    for batch in [1, 16] {
-        if is_wanted("node", batch) {
-            report("node", batch, 400_000, NodeCluster::new, NodeCluster::run);
+    for batch_size in [1, 16] {
+        if is_wanted("node", batch_size) {
+            report("node", batch_size, 400_000, NodeCluster::new, NodeCluster::run);
         }
     }
 }
 
 /// Prints the requests committed per second by the whole cluster. Building and dropping the cluster is not measured.
-fn report<C>(layer: &str, batch: usize, requests: u64, build: impl Fn(usize) -> C, run: impl Fn(&mut C, u64, usize)) {
+fn report<C>(
+    layer: &str,
+    batch_size: usize,
+    requests: u64,
+    build: impl Fn(usize) -> C,
+    run: impl Fn(&mut C, u64, usize),
+) {
     let mut rates: Vec<u64> = (0..RUNS)
         .map(|_| {
-            let mut cluster = build(batch);
+            let mut cluster = build(batch_size);
             let start = Instant::now();
-            run(&mut cluster, requests / batch as u64, batch);
+            run(&mut cluster, requests / batch_size as u64, batch_size);
             let nanos = start.elapsed().as_nanos().max(1);
             (u128::from(requests) * 1_000_000_000 / nanos) as u64
         })
         .collect();
     rates.sort_unstable();
-    println!("{layer:8} batch {batch:2}: {:9} requests/s  (runs: {rates:?})", rates[RUNS / 2]);
+    println!("{layer:8} batch {batch_size:2}: {:9} requests/s  (runs: {rates:?})", rates[RUNS / 2]);
 }

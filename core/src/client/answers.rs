@@ -3,7 +3,7 @@
 
 use super::{
     Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown,
-    links::{Learned, LinkState},
+    links::{LearnResult, LinkState},
     operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
     random_below,
     session::Session,
@@ -11,35 +11,35 @@ use super::{
 use crate::{
     caller::Caller,
     ids::{NodeId, SessionId},
-    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey, is_address},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 /// The source of an answer: the endpoint and its connection.
-pub(super) type Source = (EndpointId, Tag);
+pub(super) type AnswerSource = (EndpointId, Tag);
 
 /// After this many refusals by an overloaded node, other nodes are asked. The overloaded node might have lost its
 /// leadership without knowing it.
-const OVERLOADED_ATTEMPTS: u32 = 4;
+const OVERLOAD_REFUSALS_BEFORE_SWITCH: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
-const HINT_MAX: Span = Span::secs(5);
+const RETRY_AFTER_MAX: Span = Span::secs(5);
 
 /// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
-const ELECTION_STEPS: u32 = 3;
+const NO_LEADER_DOUBLINGS: u32 = 3;
 
 /// After this many further refusals (about 400 ms by default), the backoff resumes doubling. Otherwise many clients
 /// would keep loading a cluster that might be without a leader for hours.
-const ELECTION_TRIES: u32 = 12;
+const NO_LEADER_PLATEAU_REFUSALS: u32 = 12;
 
 impl Client {
-    pub(super) fn connected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_connected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         match self.links.state(endpoint) {
             LinkState::Connecting { .. } => {
                 let connection = self.next_tag();
-                self.links.greet(endpoint, connection, turn.now);
+                self.links.begin_handshake(endpoint, connection, turn.now);
                 let caller = Caller::ANONYMOUS.with_program(&self.options.program);
                 let request = ClientRequest::new(connection.0, Body::Members).by(caller);
                 turn.out.push(ClientOutput::Send { endpoint, request });
@@ -48,11 +48,11 @@ impl Client {
                 turn.ignore(IgnoredAnswer::NotConnected);
                 turn.out.push(ClientOutput::Disconnect { endpoint });
             }
-            LinkState::Greeted { .. } | LinkState::Up { .. } => turn.ignore(IgnoredAnswer::NotConnected),
+            LinkState::Handshaking { .. } | LinkState::Up { .. } => turn.ignore(IgnoredAnswer::NotConnected),
         }
     }
 
-    pub(super) fn disconnected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_disconnected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         if self.links.state(endpoint) == LinkState::Down {
             turn.ignore(IgnoredAnswer::NotConnected);
         } else {
@@ -60,16 +60,16 @@ impl Client {
         }
     }
 
-    pub(super) fn receiving(&mut self, turn: &mut Turn, endpoint: EndpointId) {
+    pub(super) fn handle_partial_response(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         if matches!(self.links.state(endpoint), LinkState::Up { .. }) {
             self.links.record_response(endpoint, turn.now);
         }
     }
 
-    pub(super) fn received(&mut self, turn: &mut Turn, endpoint: EndpointId, response: ClientResponse) {
+    pub(super) fn handle_response(&mut self, turn: &mut Turn, endpoint: EndpointId, response: ClientResponse) {
         let connection = match self.links.state(endpoint) {
             LinkState::Up { connection } => connection,
-            LinkState::Greeted { connection } => {
+            LinkState::Handshaking { connection } => {
                 match response {
                     ClientResponse::Members { tag, node, cluster, members } if Tag(tag) == connection => {
                         self.handle_members(turn, (endpoint, connection), node, cluster, members);
@@ -87,40 +87,43 @@ impl Client {
         self.links.record_response(endpoint, turn.now);
         match response {
             ClientResponse::Registered { tag, session, ttl } => {
-                self.registered(turn, (endpoint, connection), Tag(tag), session, ttl);
+                self.handle_registered(turn, (endpoint, connection), Tag(tag), session, ttl);
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
                 match self.pending_operation(RequestKey::Write(session, sequence)) {
-                    Some(tag) => {
-                        self.done(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload })
-                    }
+                    Some(tag) => self.handle_success(
+                        turn,
+                        (endpoint, connection),
+                        tag,
+                        Outcome::Done { revision, reply: payload },
+                    ),
                     None => turn.ignore(IgnoredAnswer::Unasked),
                 }
             }
             ClientResponse::Read { tag, revision, payload } => match self.pending_operation(RequestKey::Tag(tag)) {
                 Some(tag) if self.session_request_of(tag).is_none() => {
-                    self.done(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
+                    self.handle_success(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
             // The answer to an election suggestion only shows that the node is alive.
             ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
-            ClientResponse::Done { tag } => self.session_request_done(turn, (endpoint, connection), Tag(tag)),
+            ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
             ClientResponse::Events { tag, from, next, payload } => {
                 self.events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
             }
             ClientResponse::Refused { request: RequestKey::Tag(tag), ref refusal }
                 if self.watch_refused(turn, (endpoint, connection), Tag(tag), refusal) => {}
             ClientResponse::Refused { request, refusal } => {
-                self.refused(turn, (endpoint, connection), request, refusal)
+                self.handle_refusal(turn, (endpoint, connection), request, refusal)
             }
             ClientResponse::Members { tag, node, cluster, members }
                 if Tag(tag) == connection && self.links.take_members_request(endpoint) =>
             {
                 self.handle_members(turn, (endpoint, connection), node, cluster, members);
             }
-            ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn(turn, members),
+            ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn_addresses(turn, members),
             ClientResponse::Progress { request, is_pending } => {
                 self.handle_progress(turn, (endpoint, connection), request, is_pending);
             }
@@ -135,7 +138,13 @@ impl Client {
     }
 
     /// Handles the answer to an inquiry. A late answer only shows that the node is alive.
-    fn handle_progress(&mut self, turn: &Turn, (endpoint, connection): Source, request: RequestKey, is_pending: bool) {
+    fn handle_progress(
+        &mut self,
+        turn: &Turn,
+        (endpoint, connection): AnswerSource,
+        request: RequestKey,
+        is_pending: bool,
+    ) {
         let Some(tag) = self.pending_operation(request) else { return };
         let Phase::Open(open) = self.operations.get_mut(tag).phase() else { return };
         if (open.endpoint, open.connection) != (endpoint, connection) || open.inquiry != Inquiry::Sent {
@@ -143,10 +152,10 @@ impl Client {
         }
         let open = match is_pending {
             true => open.extended(turn.now, self.links.timeout(endpoint)),
-            false => Attempt { inquiry: Inquiry::Denied, ..open },
+            false => Attempt { inquiry: Inquiry::NotPending, ..open },
         };
         self.operations.set_phase(tag, Phase::Open(open));
-        self.session.iter_mut().filter(|_| is_pending).for_each(Session::hold_back);
+        self.session.iter_mut().filter(|_| is_pending).for_each(Session::mark_throttled);
     }
 
     /// Handles a member's answer to `Members`. Unless the member belongs to the client's cluster, it gets no further
@@ -154,13 +163,13 @@ impl Client {
     fn handle_members(
         &mut self,
         turn: &mut Turn,
-        (endpoint, connection): Source,
+        (endpoint, connection): AnswerSource,
         node: NodeId,
-        cluster: Option<ClusterFacts>,
+        cluster: Option<ClusterInfo>,
         members: BTreeMap<NodeId, String>,
     ) {
         self.cluster.record_response(self.links.address(endpoint), node, cluster, &members);
-        if let Some(ClusterFacts { id, .. }) = cluster
+        if let Some(ClusterInfo { id, .. }) = cluster
             && self.cluster.chosen() == Some(id)
         {
             self.links.confirm(endpoint, connection, node);
@@ -168,15 +177,15 @@ impl Client {
             self.links.take_members_request(endpoint);
             self.cluster.take_chosen_address();
             turn.note(ClientNote::Identified { endpoint, node });
-            self.learn(turn, members);
+            self.learn_addresses(turn, members);
             return;
         }
-        if let (Some(_), Some(ClusterFacts { id, .. })) = (self.cluster.chosen(), cluster) {
+        if let (Some(_), Some(ClusterInfo { id, .. })) = (self.cluster.chosen(), cluster) {
             turn.note(ClientNote::OtherCluster { endpoint, cluster: id });
         }
         turn.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(turn, endpoint);
-        if self.cluster.is_open() {
+        if self.cluster.has_unasked_endpoints() {
             // The endpoint has answered, so there is no reason to wait before the next endpoint is asked.
             self.links.connect_not_before(turn.now);
         }
@@ -184,7 +193,7 @@ impl Client {
 
     /// Learns the members' addresses from a node. The node is not trusted, so the number and format of the addresses
     /// are checked.
-    fn learn(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
+    fn learn_addresses(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
         self.links.record_listed_members(|node| members.contains_key(&node));
         for (position, (node, address)) in members.into_iter().enumerate() {
             if position >= MEMBERS_MAX || !is_address(&address) {
@@ -192,9 +201,9 @@ impl Client {
                 continue;
             }
             match self.links.learn(node, &address) {
-                Learned::New(endpoint) => turn.out.push(ClientOutput::Learned { endpoint, address }),
-                Learned::Known => {}
-                Learned::TooMany => turn.ignore(IgnoredAnswer::BadAddress),
+                LearnResult::New(endpoint) => turn.out.push(ClientOutput::Learned { endpoint, address }),
+                LearnResult::Known => {}
+                LearnResult::TooMany => turn.ignore(IgnoredAnswer::BadAddress),
             }
         }
     }
@@ -209,7 +218,7 @@ impl Client {
             // an answer.
             RequestKey::Tag(tag) => {
                 let operation = self.operations.get(Tag(tag))?;
-                let was_sent = operation.first_sent.is_some() && !operation.is_write();
+                let was_sent = operation.first_sent_at.is_some() && !operation.is_write();
                 was_sent.then_some(Tag(tag))
             }
         }
@@ -219,35 +228,35 @@ impl Client {
         self.session_request.filter(|(pending, _)| *pending == tag).map(|(_, request)| request)
     }
 
-    fn done(&mut self, turn: &mut Turn, source: Source, tag: Tag, outcome: Outcome) {
+    fn handle_success(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, outcome: Outcome) {
         self.record_result(turn, source, tag);
-        self.note_activity(tag);
-        self.retry_budget.earn();
+        self.record_activity(tag);
+        self.retry_budget.add_token();
         self.complete(turn, tag, outcome);
     }
 
     /// Records a successful answer. If it answers the attempt that is open on this connection, the endpoint's latency
     /// is sampled too.
-    fn record_result(&mut self, turn: &Turn, (endpoint, connection): Source, tag: Tag) {
-        let took = match self.operations.get_mut(tag).phase() {
+    fn record_result(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
+        let latency = match self.operations.get_mut(tag).phase() {
             Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
-                Some(turn.now.since(open.since))
+                Some(turn.now.since(open.sent_at))
             }
             _ => None,
         };
-        self.links.record_success(endpoint, took);
+        self.links.record_success(endpoint, latency);
     }
 
     /// Records that a write or session request was answered, so the cluster has seen the session at some time after the
     /// first attempt was sent.
-    fn note_activity(&mut self, tag: Tag) {
+    fn record_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
-        if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent, operation.is_read()) {
-            session.note_activity(sent);
+        if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent_at, operation.is_read()) {
+            session.record_activity(sent);
         }
     }
 
-    fn registered(&mut self, turn: &mut Turn, source: Source, tag: Tag, id: SessionId, ttl: Span) {
+    fn handle_registered(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, id: SessionId, ttl: Span) {
         if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
             || self.session_request_of(tag) != Some(SessionRequest::Register)
         {
@@ -261,7 +270,7 @@ impl Client {
         turn.note(ClientNote::Registered { session: id });
     }
 
-    fn session_request_done(&mut self, turn: &mut Turn, source: Source, tag: Tag) {
+    fn handle_session_request_done(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag) {
         let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
         if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
             self.lost_session_requests = 0;
@@ -269,7 +278,7 @@ impl Client {
         }
         match pending {
             Some(SessionRequest::KeepAlive) => {
-                self.note_activity(tag);
+                self.record_activity(tag);
                 self.end_session_request();
             }
             Some(SessionRequest::Close) => {
@@ -280,7 +289,13 @@ impl Client {
         }
     }
 
-    fn refused(&mut self, turn: &mut Turn, (endpoint, connection): Source, request: RequestKey, refusal: Refusal) {
+    fn handle_refusal(
+        &mut self,
+        turn: &mut Turn,
+        (endpoint, connection): AnswerSource,
+        request: RequestKey,
+        refusal: Refusal,
+    ) {
         let Some(tag) = self.pending_operation(request) else {
             turn.ignore(IgnoredAnswer::Unasked);
             return;
@@ -295,7 +310,7 @@ impl Client {
             return;
         }
         if !is_open {
-            turn.ignore(IgnoredAnswer::EarlierTry);
+            turn.ignore(IgnoredAnswer::AbandonedAttempt);
             return;
         }
         match &refusal {
@@ -311,12 +326,12 @@ impl Client {
             Refusal::Stale if is_write => {
                 self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(refusal) });
             }
-            _ => self.try_elsewhere(turn, endpoint, tag, refusal),
+            _ => self.retry_refused_operation(turn, endpoint, tag, refusal),
         }
     }
 
     /// Ends an operation without a retry: the request is invalid on every node, or this node does not serve that kind
-    /// of read, or the store is full. The caller must be told.
+    /// of read, or the store is full. The application must be told.
     fn reject(&mut self, turn: &mut Turn, tag: Tag, refusal: Refusal) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(refusal) },
@@ -325,58 +340,61 @@ impl Client {
         self.complete(turn, tag, outcome);
     }
 
-    fn try_elsewhere(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {
+    fn retry_refused_operation(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {
         let operation = self.operations.get_mut(tag);
-        if !refusal.never_queued() {
+        if !refusal.was_never_proposed() {
             operation.lose_attempt();
         }
         let (doublings, leader) = match refusal {
             Refusal::NotLeader { leader } | Refusal::Deposed { leader } => {
-                operation.leaderless += 1;
-                let refused = operation.leaderless;
-                (refused.min(ELECTION_STEPS).max(refused.saturating_sub(ELECTION_TRIES)), leader)
+                operation.not_leader_refusals += 1;
+                let refusals = operation.not_leader_refusals;
+                (refusals.min(NO_LEADER_DOUBLINGS).max(refusals.saturating_sub(NO_LEADER_PLATEAU_REFUSALS)), leader)
             }
             _ => (operation.failed_attempts(), None),
         };
-        let hint = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
+        let retry_after = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
         // A node that derived its retry delay from measuring its queue is making progress, and another node would only
         // redirect back to it.
-        let is_measured = hint.is_some_and(|hint| hint > Span::ZERO);
-        let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_ATTEMPTS) || is_measured;
+        let is_measured = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
+        let keeps_endpoint =
+            retry_after.is_some() && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH) || is_measured;
         operation.refusal = Some(refusal);
-        if !stay {
-            self.leave(turn, endpoint, leader);
+        if !keeps_endpoint {
+            self.switch_endpoint(turn, endpoint, leader);
         }
-        let leads_elsewhere = leader.is_some() && self.links.current() != endpoint;
+        let is_redirect = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
         // Of consecutive redirects, only every second one is followed without backoff, because two nodes might each
         // report the other as the leader.
-        operation.was_redirected = leads_elsewhere && !operation.was_redirected;
+        operation.was_redirected = is_redirect && !operation.was_redirected;
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
-        if let Some(hint) = hint.filter(|_| is_measured) {
-            self.delay_for_overload(turn, tag, hint.min(HINT_MAX), wait);
+        if let Some(retry_after) = retry_after.filter(|_| is_measured) {
+            self.delay_for_overload(turn, tag, retry_after.min(RETRY_AFTER_MAX), wait);
         }
     }
 
-    /// Delays an operation by the sum of an overloaded node's `hint`, a jitter of up to `hint`, and `backoff`. Ends the
-    /// operation if the time left for the next attempt would be shorter than that delay.
-    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
+    /// Delays an operation by the sum of an overloaded node's `retry_after`, a jitter of up to `retry_after`, and
+    /// `backoff`. Ends the operation if the time left for the next attempt would be shorter than that delay.
+    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
-            session.hold_back();
-            if let OperationKind::Write { sequence, lost: false, .. } = &mut self.operations.get_mut(tag).kind {
+            session.mark_throttled();
+            if let OperationKind::Write { sequence, has_lost_attempt: false, .. } =
+                &mut self.operations.get_mut(tag).kind
+            {
                 sequence.take().into_iter().for_each(|sequence| session.finish(sequence));
             }
         }
-        let wait = hint + Span(random_below(&mut self.rng, hint.0)) + backoff;
+        let wait = retry_after + Span(random_below(&mut self.rng, retry_after.0)) + backoff;
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
-            self.deadline_exceeded(turn, tag);
+            self.handle_deadline(turn, tag);
         }
     }
 
     /// Switches to another endpoint for further attempts, if `endpoint` is still the current one.
-    pub(super) fn leave(&mut self, turn: &mut Turn, endpoint: EndpointId, leader: Option<NodeId>) {
+    pub(super) fn switch_endpoint(&mut self, turn: &mut Turn, endpoint: EndpointId, leader: Option<NodeId>) {
         if self.links.current() != endpoint {
             return;
         }
@@ -394,7 +412,7 @@ impl Client {
 
     /// Handles a lost connection: every open attempt on it is lost.
     pub(super) fn lose_link(&mut self, turn: &mut Turn, endpoint: EndpointId) {
-        self.links.lose(endpoint);
+        self.links.record_disconnect(endpoint);
         self.cluster.record_silence(self.links.address(endpoint));
         self.watches.lose_link(endpoint);
         let open: Vec<Tag> = self.operations.open_on(endpoint).collect();
@@ -405,9 +423,9 @@ impl Client {
             let failures = self.links.count_failure();
             let wait = self.backoff(failures);
             self.links.connect_not_before(turn.now + wait);
-            self.leave(turn, endpoint, None);
+            self.switch_endpoint(turn, endpoint, None);
             if let Some(chosen_address) = self.cluster.take_chosen_address() {
-                self.links.go_to(&chosen_address);
+                self.links.switch_to(&chosen_address);
                 self.links.connect_not_before(turn.now);
             }
         }
@@ -449,7 +467,7 @@ impl Client {
     /// Ends the current session request, and returns when it was first sent.
     pub(super) fn end_session_request(&mut self) -> Option<Time> {
         let (tag, _) = self.session_request.take()?;
-        let sent = self.operations.get_mut(tag).first_sent;
+        let sent = self.operations.get_mut(tag).first_sent_at;
         self.operations.remove(tag);
         sent
     }
@@ -458,7 +476,7 @@ impl Client {
         while let Some(tag) = self.operations.due(turn.now) {
             let operation = self.operations.get_mut(tag);
             if operation.deadline() <= turn.now {
-                self.deadline_exceeded(turn, tag);
+                self.handle_deadline(turn, tag);
                 continue;
             }
             match operation.phase() {
@@ -470,10 +488,10 @@ impl Client {
                         let until = turn.now + self.links.timeout(open.endpoint);
                         self.inquire(turn, tag, Attempt { until, ..open });
                     }
-                    Inquiry::Denied => self.time_out(turn, tag, open.endpoint),
+                    Inquiry::NotPending => self.handle_timeout(turn, tag, open.endpoint),
                 },
-                Phase::Waiting(_) if operation.is_pushed_back() && operation.is_write() => {
-                    self.retry_in_budget(turn, tag)
+                Phase::Waiting(_) if operation.was_refused_for_overload() && operation.is_write() => {
+                    self.retry_within_budget(turn, tag)
                 }
                 Phase::Waiting(_) | Phase::Queued | Phase::Ready => self.operations.set_phase(tag, Phase::Ready),
             }
@@ -481,9 +499,9 @@ impl Client {
     }
 
     /// Retries a write that was refused for overload, or delays it if the retry budget is used up.
-    fn retry_in_budget(&mut self, turn: &mut Turn, tag: Tag) {
+    fn retry_within_budget(&mut self, turn: &mut Turn, tag: Tag) {
         let interval = self.options.backoff_max;
-        if self.retry_budget.spend(turn.now, interval) {
+        if self.retry_budget.try_take_token(turn.now, interval) {
             let has_sequence =
                 matches!(self.operations.get_mut(tag).kind, OperationKind::Write { sequence: Some(_), .. });
             self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
@@ -493,16 +511,16 @@ impl Client {
     }
 
     /// Handles an attempt that timed out although other answers still arrive on its connection.
-    fn time_out(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
+    fn handle_timeout(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
         turn.note(ClientNote::TimedOut { endpoint });
         self.links.grow_timeout(endpoint);
         self.lose_attempt(turn, tag);
-        self.leave(turn, endpoint, None);
+        self.switch_endpoint(turn, endpoint, None);
     }
 
     /// Closes connections on which requests were sent, but no answer has arrived within the timeout.
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
-        while let Some(endpoint) = self.links.silent(turn.now) {
+        while let Some(endpoint) = self.links.find_silent(turn.now) {
             turn.note(ClientNote::TimedOut { endpoint });
             self.links.grow_timeout(endpoint);
             turn.out.push(ClientOutput::Disconnect { endpoint });
@@ -519,7 +537,7 @@ impl Client {
         }
     }
 
-    fn deadline_exceeded(&mut self, turn: &mut Turn, tag: Tag) {
+    fn handle_deadline(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             // Among session requests, only `Close` has a deadline. If it fails, the session simply expires.
             self.end_session_request();
@@ -534,7 +552,7 @@ impl Client {
             Outcome::Unknown { why: WhyUnknown::Deadline }
         } else {
             let last = operation.refusal.take().or(registration);
-            let other_cluster = if last.is_none() { self.cluster.obstacle() } else { None };
+            let other_cluster = if last.is_none() { self.cluster.explain_failure() } else { None };
             Outcome::NotDone { why: other_cluster.map_or(WhyNotDone::Deadline { last }, WhyNotDone::OtherCluster) }
         };
         self.complete(turn, tag, outcome);

@@ -23,7 +23,7 @@
 
 use crate::{
     ids::{ClusterId, NodeId},
-    message::ClusterFacts,
+    message::ClusterInfo,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +45,7 @@ pub struct ClusterChoice {
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
     /// Endpoints whose latest answer came from another cluster; at most [`FOREIGN_ENDPOINTS_MAX`].
-    others: BTreeMap<String, ClusterId>,
+    foreign_endpoints: BTreeMap<String, ClusterId>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ struct GivenEndpoint {
 
 #[derive(Clone, Debug)]
 enum Response {
-    /// The endpoint was not asked yet.
+    /// The endpoint has not been queried yet.
     Unasked,
     /// The endpoint could not be reached, or did not answer in time.
     Silent,
@@ -64,21 +64,21 @@ enum Response {
     NotBootstrapped,
     Member {
         node: NodeId,
-        cluster: ClusterFacts,
+        cluster: ClusterInfo,
         /// The positions of the given endpoints that this member's cluster lists as member addresses.
-        lists: BTreeSet<usize>,
+        listed_positions: BTreeSet<usize>,
     },
 }
 
 /// The evidence for one cluster.
 struct Evidence {
-    cluster: ClusterFacts,
+    cluster: ClusterInfo,
     /// Number of given endpoints at which the cluster answers.
-    answers: usize,
+    answering_endpoints: usize,
     /// The members that answer at those endpoints.
     responders: BTreeSet<NodeId>,
     /// Number of given endpoints that the cluster accounts for.
-    accounted: usize,
+    accounted_endpoints: usize,
 }
 
 impl Evidence {
@@ -97,7 +97,7 @@ impl ClusterChoice {
                 given.push(GivenEndpoint { address: address.clone(), response: Response::Unasked });
             }
         }
-        Self { chosen: None, chosen_address: None, given, others: BTreeMap::new() }
+        Self { chosen: None, chosen_address: None, given, foreign_endpoints: BTreeMap::new() }
     }
 
     /// The client's cluster, once it is known.
@@ -112,11 +112,11 @@ impl ClusterChoice {
         }
         self.chosen = Some(cluster);
         for GivenEndpoint { address, response } in self.given.drain(..) {
-            let Response::Member { cluster: ClusterFacts { id, .. }, .. } = response else { continue };
+            let Response::Member { cluster: ClusterInfo { id, .. }, .. } = response else { continue };
             if id == cluster {
                 self.chosen_address.get_or_insert(address);
-            } else if self.others.len() < FOREIGN_ENDPOINTS_MAX {
-                self.others.insert(address, id);
+            } else if self.foreign_endpoints.len() < FOREIGN_ENDPOINTS_MAX {
+                self.foreign_endpoints.insert(address, id);
             }
         }
     }
@@ -126,22 +126,22 @@ impl ClusterChoice {
         &mut self,
         address: &str,
         node: NodeId,
-        cluster: Option<ClusterFacts>,
+        cluster: Option<ClusterInfo>,
         members: &BTreeMap<NodeId, String>,
     ) {
         match (self.chosen, cluster) {
             (Some(chosen), Some(cluster)) if cluster.id != chosen => {
-                if self.others.len() < FOREIGN_ENDPOINTS_MAX {
-                    self.others.insert(address.to_string(), cluster.id);
+                if self.foreign_endpoints.len() < FOREIGN_ENDPOINTS_MAX {
+                    self.foreign_endpoints.insert(address.to_string(), cluster.id);
                 }
             }
-            (Some(_), _) => _ = self.others.remove(address),
+            (Some(_), _) => _ = self.foreign_endpoints.remove(address),
             (None, None) => self.record_and_decide(address, Response::NotBootstrapped),
             (None, Some(cluster)) => {
                 let is_listed =
                     |position: &usize| members.values().any(|listed| *listed == self.given[*position].address);
-                let lists = (0..self.given.len()).filter(is_listed).collect();
-                self.record_and_decide(address, Response::Member { node, cluster, lists });
+                let listed_positions = (0..self.given.len()).filter(is_listed).collect();
+                self.record_and_decide(address, Response::Member { node, cluster, listed_positions });
             }
         }
     }
@@ -154,7 +154,7 @@ impl ClusterChoice {
     }
 
     /// Whether any given endpoint is still to be queried.
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn has_unasked_endpoints(&self) -> bool {
         self.given.iter().any(|given| matches!(given.response, Response::Unasked))
     }
 
@@ -176,21 +176,22 @@ impl ClusterChoice {
     fn decide(&self) -> Option<ClusterId> {
         let total = self.given.len();
         let candidates = self.collect_evidence();
-        let is_decisive =
-            |evidence: &&Evidence| evidence.accounted == total || evidence.answers * 2 > total && evidence.has_quorum();
+        let is_decisive = |evidence: &&Evidence| {
+            evidence.accounted_endpoints == total || evidence.answering_endpoints * 2 > total && evidence.has_quorum()
+        };
         if let Some(evidence) = candidates.iter().find(is_decisive) {
             return Some(evidence.cluster.id);
         }
-        if self.is_open() {
+        if self.has_unasked_endpoints() {
             return None;
         }
         let is_plausible = |evidence: &&Evidence| {
             let tolerated_failures = evidence.cluster.members.saturating_sub(evidence.cluster.quorum);
-            evidence.has_quorum() || total - evidence.accounted <= usize::from(tolerated_failures)
+            evidence.has_quorum() || total - evidence.accounted_endpoints <= usize::from(tolerated_failures)
         };
         let plausible: Vec<&Evidence> = candidates.iter().filter(is_plausible).collect();
-        let max_accounted = plausible.iter().map(|evidence| evidence.accounted).max()?;
-        let mut best = plausible.into_iter().filter(|evidence| evidence.accounted == max_accounted);
+        let max_accounted = plausible.iter().map(|evidence| evidence.accounted_endpoints).max()?;
+        let mut best = plausible.into_iter().filter(|evidence| evidence.accounted_endpoints == max_accounted);
         best.next().filter(|_| best.next().is_none()).map(|evidence| evidence.cluster.id)
     }
 
@@ -202,33 +203,41 @@ impl ClusterChoice {
             if candidates.iter().any(|evidence| evidence.cluster.id == cluster.id) {
                 continue;
             }
-            let (mut positions, mut answers, mut responders) = (BTreeSet::new(), 0, BTreeSet::new());
+            let (mut positions, mut answering_endpoints, mut responders) = (BTreeSet::new(), 0, BTreeSet::new());
             for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
-                if let Response::Member { node, cluster: reported, lists } = response
+                if let Response::Member { node, cluster: reported, listed_positions } = response
                     && reported.id == cluster.id
                 {
-                    answers += 1;
+                    answering_endpoints += 1;
                     responders.insert(*node);
                     positions.insert(position);
-                    positions.extend(lists);
+                    positions.extend(listed_positions);
                 }
             }
-            candidates.push(Evidence { cluster: *cluster, answers, responders, accounted: positions.len() });
+            candidates.push(Evidence {
+                cluster: *cluster,
+                answering_endpoints,
+                responders,
+                accounted_endpoints: positions.len(),
+            });
         }
         candidates
     }
 
     /// Explains why no request was sent although some endpoints answer, and what to do about it. `None` if their
     /// answers are not the cause.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn explain_failure(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
-            let others: Vec<String> =
-                self.others.iter().map(|(address, other)| format!("{address} belongs to cluster {other}")).collect();
-            return (!others.is_empty()).then(|| {
+            let foreign_endpoints: Vec<String> = self
+                .foreign_endpoints
+                .iter()
+                .map(|(address, other)| format!("{address} belongs to cluster {other}"))
+                .collect();
+            return (!foreign_endpoints.is_empty()).then(|| {
                 format!(
                     "no member of cluster {chosen} answered in time; {}: a client stays with its first cluster until \
                      it is started anew",
-                    others.join(", ")
+                    foreign_endpoints.join(", ")
                 )
             });
         }
@@ -242,7 +251,7 @@ impl ClusterChoice {
         }
         let awaits_bootstrap = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
         awaits_bootstrap
-            .then(|| format!("the cluster is not bootstrapped yet, which takes all of its members: {responses}"))
+            .then(|| format!("the cluster is not bootstrapped yet, which needs all of its members: {responses}"))
     }
 }
 
@@ -253,7 +262,7 @@ impl GivenEndpoint {
             Response::Unasked => format!("{address} was not asked in time"),
             Response::Silent => format!("{address} does not answer"),
             Response::NotBootstrapped => format!("{address} belongs to no cluster yet"),
-            Response::Member { cluster: ClusterFacts { id, members, .. }, .. } => {
+            Response::Member { cluster: ClusterInfo { id, members, .. }, .. } => {
                 let plural = if *members == 1 { "" } else { "s" };
                 format!("{address} belongs to cluster {id}, which has {members} member{plural}")
             }

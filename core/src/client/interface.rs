@@ -186,7 +186,7 @@ pub enum WhyNotDone {
         last: Option<Refusal>,
     },
     /// Members answered, but none of them is known to belong to the client's cluster, so no request was sent. The text
-    /// names the cluster of each endpoint, and suggests a remedy.
+    /// lists the cluster of each endpoint, and suggests a remedy.
     OtherCluster(String),
     /// The client was closing.
     Closed,
@@ -276,7 +276,7 @@ pub enum IgnoredAnswer {
     /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
     Unasked,
     /// The answer refuses an attempt that the client has already abandoned, so it settles nothing.
-    EarlierTry,
+    AbandonedAttempt,
     /// The address of a member is invalid, or the client already has the maximum number of addresses.
     BadAddress,
 }
@@ -305,8 +305,8 @@ pub struct ClientOptions {
     /// The client sends a keep-alive for an idle session when this percentage of the session's lifetime has passed
     /// without an answer.
     pub keep_alive_percent: u8,
-    /// Each time one operation has failed this many more attempts, the client suggests an election to the next node.
-    /// Zero turns the suggestions off.
+    /// The client suggests an election to the next node whenever the number of failed attempts of an operation
+    /// reaches a multiple of this value. Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.

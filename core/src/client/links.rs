@@ -9,26 +9,26 @@ use crate::{
 use alloc::{string::String, vec::Vec};
 
 /// The longest timeout of an attempt, as a multiple of `try_timeout`.
-const TIMEOUT_GROWTH_MAX: u64 = 8;
+const TIMEOUT_FACTOR_MAX: u64 = 8;
 
 /// Maximum number of learned endpoints, which is the maximum size of a cluster.
-const LEARNED_MAX: usize = MEMBERS_MAX;
+const LEARNED_ENDPOINTS_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
-const HOPS_MAX: u32 = 2;
+const REDIRECTS_MAX: u32 = 2;
 /// The client visits the endpoint of an apparently removed member only once in this many laps of the ring.
 const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
-/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if other nodes name the
-/// wrong one. A redirect does not change the position in the ring, and after [`HOPS_MAX`] redirects the client
+/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if other nodes report
+/// the wrong one. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the client
 /// continues in the ring. So between two visits to one endpoint of the ring, it visits all others.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
-/// - there is at most one learned endpoint for each member, and [`LEARNED_MAX`] in all; a new report replaces the
-///   member's address;
+/// - there is at most one learned endpoint for each member, and [`LEARNED_ENDPOINTS_MAX`] in all; a new report
+///   replaces the member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
 /// - the ring skips a learned endpoint while a reachable given endpoint is known to lead to the same member;
 /// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to it
@@ -37,12 +37,12 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
     links: Vec<Link>,
-    given: usize,
+    given_count: usize,
     current: EndpointId,
     /// The position in the ring. Redirects do not change it.
-    ring: EndpointId,
+    ring_position: EndpointId,
     /// Number of redirects since the last move in the ring, or the last success.
-    hops: u32,
+    redirects: u32,
     /// Number of completed laps of the ring.
     laps: u32,
     /// Number of connections that broke or could not be made since a node last answered.
@@ -58,19 +58,19 @@ struct Link {
     state: LinkState,
     address: String,
     /// For a learned endpoint, the member that was reported to have this address.
-    learned: Option<NodeId>,
-    /// Whether the member in `learned` is missing from the latest report.
+    learned_node: Option<NodeId>,
+    /// Whether the member in `learned_node` is missing from the latest report.
     is_unlisted: bool,
     /// The member that answers at this address, as reported by itself or by others. It is kept after a disconnect: the
     /// member at an address seldom changes, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
     /// The member that has this address according to the latest report. A different member may have answered there.
-    reported: Option<NodeId>,
+    reported_node: Option<NodeId>,
     /// Whether the connection leads to a member other than the leader, although this is the leader's only known
     /// address.
-    misleads: bool,
+    is_misleading: bool,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
-    connect_failed: bool,
+    is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
     /// The send time of the first request after the last answer. It is kept even if no operation still waits, so that
@@ -81,7 +81,7 @@ struct Link {
     timeout: Span,
 }
 
-/// The state of a connection: Down -> Connecting -> Greeted -> Up -> Down. Each state can also go back to Down.
+/// The state of a connection: Down -> Connecting -> Handshaking -> Up. Each state can go back to Down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LinkState {
     Down,
@@ -89,7 +89,7 @@ pub(super) enum LinkState {
         until: Time,
     },
     /// Connected. The member was asked for its id and cluster, and gets no other request before it has answered.
-    Greeted {
+    Handshaking {
         connection: Tag,
     },
     /// Connected to a member of the client's cluster.
@@ -100,7 +100,7 @@ pub(super) enum LinkState {
 
 /// The result of learning a member's address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Learned {
+pub(super) enum LearnResult {
     /// The endpoint is new, or has a new address.
     New(EndpointId),
     /// An endpoint with that address exists.
@@ -110,17 +110,17 @@ pub(super) enum Learned {
 }
 
 impl Link {
-    fn new(address: String, learned: Option<NodeId>, timeout: Span) -> Self {
-        let (state, node) = (LinkState::Down, learned);
+    fn new(address: String, learned_node: Option<NodeId>, timeout: Span) -> Self {
+        let (state, node) = (LinkState::Down, learned_node);
         Self {
             state,
             address,
-            learned,
+            learned_node,
             is_unlisted: false,
             node,
-            reported: learned,
-            misleads: false,
-            connect_failed: false,
+            reported_node: learned_node,
+            is_misleading: false,
+            is_unreachable: false,
             members_requested_at: None,
             requested_at: None,
             timeout,
@@ -128,9 +128,9 @@ impl Link {
     }
 
     /// When the connection counts as dead, unless an answer arrives.
-    fn silent_at(&self) -> Option<Time> {
+    fn response_deadline(&self) -> Option<Time> {
         let requested_at =
-            self.requested_at.filter(|_| matches!(self.state, LinkState::Greeted { .. } | LinkState::Up { .. }));
+            self.requested_at.filter(|_| matches!(self.state, LinkState::Handshaking { .. } | LinkState::Up { .. }));
         requested_at.map(|requested_at| requested_at + self.timeout)
     }
 }
@@ -138,11 +138,11 @@ impl Link {
 impl Links {
     pub fn new(addresses: Vec<String>, current: EndpointId, try_timeout: Span, now: Time) -> Self {
         Self {
-            given: addresses.len(),
+            given_count: addresses.len(),
             links: addresses.into_iter().map(|address| Link::new(address, None, try_timeout)).collect(),
             current,
-            ring: current,
-            hops: 0,
+            ring_position: current,
+            redirects: 0,
             laps: 0,
             failures: 0,
             connect_at: now,
@@ -166,7 +166,7 @@ impl Links {
     pub fn current_connection(&self) -> Option<Tag> {
         match self.state(self.current) {
             LinkState::Up { connection } => Some(connection),
-            LinkState::Down | LinkState::Connecting { .. } | LinkState::Greeted { .. } => None,
+            LinkState::Down | LinkState::Connecting { .. } | LinkState::Handshaking { .. } => None,
         }
     }
 
@@ -180,20 +180,20 @@ impl Links {
         let current = match self.state(self.current) {
             LinkState::Down => needs_connection.then_some(self.connect_at),
             LinkState::Connecting { until } => Some(until),
-            LinkState::Greeted { .. } | LinkState::Up { .. } => None,
+            LinkState::Handshaking { .. } | LinkState::Up { .. } => None,
         };
-        [current, self.links.iter().filter_map(Link::silent_at).min()].into_iter().flatten().min()
+        [current, self.links.iter().filter_map(Link::response_deadline).min()].into_iter().flatten().min()
     }
 
     /// A connection without an answer for longer than its timeout.
-    pub fn silent(&self, now: Time) -> Option<EndpointId> {
-        self.links.iter().position(|link| link.silent_at().is_some_and(|at| at <= now)).map(EndpointId)
+    pub fn find_silent(&self, now: Time) -> Option<EndpointId> {
+        self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
     /// A connection that must be reopened, because the leader may have taken over its address.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
-        let misleads = |link: &mut Link| core::mem::take(&mut link.misleads) && link.state != LinkState::Down;
-        self.links.iter_mut().position(misleads).map(EndpointId)
+        let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
+        self.links.iter_mut().position(is_misleading).map(EndpointId)
     }
 
     /// Records that a request was sent.
@@ -209,22 +209,22 @@ impl Links {
     }
 
     /// Records a new connection, on which the member is asked for its id, its cluster and the members' addresses.
-    pub fn greet(&mut self, endpoint: EndpointId, connection: Tag, now: Time) {
+    pub fn begin_handshake(&mut self, endpoint: EndpointId, connection: Tag, now: Time) {
         let link = &mut self.links[endpoint.0];
         (link.state, link.requested_at, link.members_requested_at) =
-            (LinkState::Greeted { connection }, Some(now), Some(now));
+            (LinkState::Handshaking { connection }, Some(now), Some(now));
     }
 
     /// Records that the connection leads to this member of the client's cluster, so that requests may be sent.
     pub fn confirm(&mut self, endpoint: EndpointId, connection: Tag, node: NodeId) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.node, link.connect_failed) = (LinkState::Up { connection }, Some(node), false);
+        (link.state, link.node, link.is_unreachable) = (LinkState::Up { connection }, Some(node), false);
     }
 
     /// Records that a connection broke, could not be made, or did not lead to a member of the client's cluster.
-    pub fn lose(&mut self, endpoint: EndpointId) {
+    pub fn record_disconnect(&mut self, endpoint: EndpointId) {
         let link = &mut self.links[endpoint.0];
-        link.connect_failed = !matches!(link.state, LinkState::Up { .. });
+        link.is_unreachable = !matches!(link.state, LinkState::Up { .. });
         link.state = LinkState::Down;
     }
 
@@ -233,9 +233,9 @@ impl Links {
     }
 
     /// Makes the endpoint with this address the current one.
-    pub fn go_to(&mut self, address: &str) {
+    pub fn switch_to(&mut self, address: &str) {
         if let Some(position) = self.links.iter().position(|link| link.address == address) {
-            (self.current, self.ring) = (EndpointId(position), EndpointId(position));
+            (self.current, self.ring_position) = (EndpointId(position), EndpointId(position));
         }
     }
 
@@ -245,9 +245,9 @@ impl Links {
     }
 
     /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
-    /// connection to use. A request is due when `endpoint` names a leader whose address is unknown, because the leader
-    /// may be new or an earlier answer was lost. If `endpoint` names no leader, a request is due only when the previous
-    /// one has timed out.
+    /// connection to use. A request is due when `endpoint` reports a leader whose address is unknown, because the
+    /// leader may be new or an earlier answer was lost. If `endpoint` reports no leader, a request is due only when the
+    /// previous one has timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let has_endpoint = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(has_endpoint) {
@@ -266,25 +266,25 @@ impl Links {
     /// Records which members a node has reported.
     pub fn record_listed_members(&mut self, is_listed: impl Fn(NodeId) -> bool) {
         for link in &mut self.links {
-            link.is_unlisted = link.learned.is_some_and(|node| !is_listed(node));
+            link.is_unlisted = link.learned_node.is_some_and(|node| !is_listed(node));
         }
     }
 
     /// Learns the address of a member from another node. The id that a member reports for itself takes precedence.
-    pub fn learn(&mut self, node: NodeId, address: &str) -> Learned {
+    pub fn learn(&mut self, node: NodeId, address: &str) -> LearnResult {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
-            link.reported = Some(node);
+            link.reported_node = Some(node);
             if core::mem::take(&mut link.is_unlisted) {
                 // A new member has the address of a removed one.
-                (link.learned, link.node) = (Some(node), Some(node));
+                (link.learned_node, link.node) = (Some(node), Some(node));
             }
-            return Learned::Known;
+            return LearnResult::Known;
         }
         let link = Link::new(address.into(), Some(node), self.try_timeout);
-        let is_full = self.links.len() - self.given >= LEARNED_MAX;
+        let is_full = self.links.len() - self.given_count >= LEARNED_ENDPOINTS_MAX;
         let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == LinkState::Down);
-        if let Some(position) = self.links.iter().position(|link| link.learned == Some(node)).or_else(vacant) {
+        if let Some(position) = self.links.iter().position(|link| link.learned_node == Some(node)).or_else(vacant) {
             let old = &mut self.links[position];
             // An existing connection is kept until it breaks.
             *old = Link {
@@ -293,13 +293,13 @@ impl Links {
                 members_requested_at: old.members_requested_at,
                 ..link
             };
-            return Learned::New(EndpointId(position));
+            return LearnResult::New(EndpointId(position));
         }
         if is_full {
-            return Learned::TooMany;
+            return LearnResult::TooMany;
         }
         self.links.push(link);
-        Learned::New(EndpointId(self.links.len() - 1))
+        LearnResult::New(EndpointId(self.links.len() - 1))
     }
 
     /// Counts a failed connection, and returns the number of failures since a node last answered.
@@ -318,7 +318,7 @@ impl Links {
 
     /// Doubles the endpoint's timeout, up to the maximum, because no answer came in time.
     pub fn grow_timeout(&mut self, endpoint: EndpointId) {
-        let timeout_max = self.try_timeout.times(TIMEOUT_GROWTH_MAX);
+        let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         *timeout = timeout.times(2).min(timeout_max);
     }
@@ -326,7 +326,7 @@ impl Links {
     /// Records a success, which resets the count of redirects. The `latency` of the answer adjusts the endpoint's
     /// timeout.
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Span>) {
-        self.hops = 0;
+        self.redirects = 0;
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
             *timeout = Span(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
@@ -337,25 +337,25 @@ impl Links {
     /// is not reached. Returns whether the current endpoint changed.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
         if self.links.iter().all(|link| link.node != Some(leader))
-            && let Some(link) = self.links.iter_mut().find(|link| link.reported == Some(leader))
+            && let Some(link) = self.links.iter_mut().find(|link| link.reported_node == Some(leader))
         {
             // Another member has answered at the leader's reported address, but the leader might have taken that
             // address by now.
             match link.state {
                 LinkState::Down => link.node = Some(leader),
-                LinkState::Up { .. } => link.misleads = true,
-                LinkState::Connecting { .. } | LinkState::Greeted { .. } => {}
+                LinkState::Up { .. } => link.is_misleading = true,
+                LinkState::Connecting { .. } | LinkState::Handshaking { .. } => {}
             }
         }
         for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
             link.is_unlisted = false;
         }
-        let is_reachable_leader = |link: &Link| link.node == Some(leader) && !link.connect_failed;
+        let is_reachable_leader = |link: &Link| link.node == Some(leader) && !link.is_unreachable;
         let found = self.links.iter().position(is_reachable_leader).map(EndpointId);
-        match found.filter(|found| *found != self.current && self.hops < HOPS_MAX) {
+        match found.filter(|found| *found != self.current && self.redirects < REDIRECTS_MAX) {
             Some(endpoint) => {
                 self.current = endpoint;
-                self.hops += 1;
+                self.redirects += 1;
                 true
             }
             None => false,
@@ -365,24 +365,24 @@ impl Links {
     /// Moves to the next endpoint in the ring that is not the current one.
     pub fn advance(&mut self) {
         let count = self.links.len();
-        let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
+        let mut ring = (1..=count).map(|step| (self.ring_position.0 + step) % count);
         let next = ring.find(|position| *position != self.current.0 && !self.is_redundant(*position));
         // If there is no other endpoint, stay at the current one.
         let next = next.map_or(self.current, EndpointId);
-        self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring.0));
-        self.ring = next;
-        self.current = self.ring;
-        self.hops = 0;
+        self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring_position.0));
+        self.ring_position = next;
+        self.current = self.ring_position;
+        self.redirects = 0;
     }
 
     /// Whether a learned endpoint is not needed, because its member is gone, or a given endpoint leads to the same
     /// member.
     fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];
-        let given = &self.links[..self.given];
-        let is_duplicate = || given.iter().any(|given| given.node == link.node && !given.connect_failed);
-        let is_gone = link.is_unlisted && link.connect_failed && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
-        position >= self.given && (is_gone || is_duplicate())
+        let given = &self.links[..self.given_count];
+        let is_duplicate = || given.iter().any(|given| given.node == link.node && !given.is_unreachable);
+        let is_gone = link.is_unlisted && link.is_unreachable && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
+        position >= self.given_count && (is_gone || is_duplicate())
     }
 
     /// The first endpoint that is not down and satisfies `matches`.
@@ -422,29 +422,30 @@ mod tests {
         assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
         // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
         links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });
-        links.lose(EndpointId(1));
+        links.record_disconnect(EndpointId(1));
         assert_eq!(walk(&mut links, 5), [2, 3, 4, 0, 1]);
     }
 
     #[test]
     fn learned_endpoints_are_bounded_and_never_replace_given_or_confirmed_ones() {
         let mut links = links(1);
-        assert_eq!(links.learn(NodeId(4), "a0"), Learned::Known);
+        assert_eq!(links.learn(NodeId(4), "a0"), LearnResult::Known);
         assert!(
             links.redirect(NodeId(4)) == (links.current() != EndpointId(0)),
             "the client is at that endpoint already"
         );
         links.confirm(EndpointId(0), Tag(1), NodeId(0));
-        assert_eq!(links.learn(NodeId(5), "a0"), Learned::Known);
+        assert_eq!(links.learn(NodeId(5), "a0"), LearnResult::Known);
         assert!(!links.redirect(NodeId(5)), "the member at this endpoint has identified itself");
         assert_eq!((links.take_misleading(), links.take_misleading()), (Some(EndpointId(0)), None));
         for node in 0..60 {
             let learned = links.learn(NodeId(node), &format!("b{node}"));
-            let expected = if node < 16 { Learned::New(EndpointId(1 + usize::from(node))) } else { Learned::TooMany };
+            let expected =
+                if node < 16 { LearnResult::New(EndpointId(1 + usize::from(node))) } else { LearnResult::TooMany };
             assert_eq!(learned, expected);
         }
-        assert_eq!(links.learn(NodeId(7), "c7"), Learned::New(EndpointId(8)), "n7 has moved");
-        assert_eq!(links.learn(NodeId(7), "c7"), Learned::Known);
+        assert_eq!(links.learn(NodeId(7), "c7"), LearnResult::New(EndpointId(8)), "n7 has moved");
+        assert_eq!(links.learn(NodeId(7), "c7"), LearnResult::Known);
         assert!(links.redirect(NodeId(7)));
         assert_eq!(links.current(), EndpointId(8));
     }
@@ -455,10 +456,10 @@ mod tests {
         (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
         links.record_listed_members(|node| node != NodeId(1));
         assert_eq!(walk(&mut links, 2), [1, 2], "the report may be outdated");
-        links.lose(EndpointId(2));
+        links.record_disconnect(EndpointId(2));
         assert_eq!(walk(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
-        assert_eq!(links.learn(NodeId(20), "b20"), Learned::New(EndpointId(2)));
-        assert_eq!(links.learn(NodeId(21), "b21"), Learned::TooMany);
+        assert_eq!(links.learn(NodeId(20), "b20"), LearnResult::New(EndpointId(2)));
+        assert_eq!(links.learn(NodeId(21), "b21"), LearnResult::TooMany);
     }
 
     #[test]
@@ -467,7 +468,7 @@ mod tests {
         (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
         let mut visited = vec![];
         for _ in 0..3 {
-            // n0 knows no leader, and every other node names n0.
+            // n0 knows no leader, and every other node redirects to n0.
             links.advance();
             visited.push(links.current().0);
             links.redirect(NodeId(0));

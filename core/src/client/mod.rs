@@ -9,7 +9,7 @@
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
-//! by a refusal which says that the request was never queued ([`Refusal::never_queued`]). It is *lost* by anything else
+//! by a refusal of a request that was never proposed ([`Refusal::was_never_proposed`]). It is *lost* by anything else
 //! that ends the wait: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
 //! attempt may still be executed at any later time. So once an operation has lost an attempt, only a successful answer
 //! can make its outcome known.
@@ -128,10 +128,10 @@ pub struct Client {
     lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether the client has refreshed a lease. From then on it reserves some sequence numbers for refreshes.
-    keeps_leases: bool,
-    stage: CloseStage,
+    has_refreshed_lease: bool,
+    close_stage: CloseStage,
     /// When an election was last suggested to a node, and on which connection.
-    suggested: Option<(Time, Tag)>,
+    last_suggestion: Option<(Time, Tag)>,
     last_tag: Tag,
     rng: ChaCha8Rng,
 }
@@ -167,7 +167,7 @@ impl Turn<'_> {
 
 impl Client {
     /// A client of the cluster with members at these addresses. One address is enough, the client learns the others. It
-    /// never interprets an address. `seed` randomizes retry delays and the choice of the first endpoint.
+    /// never parses an address. `seed` randomizes retry delays and the choice of the first endpoint.
     ///
     /// # Panics
     /// If there are no addresses, or [`ClientOptions::check`] fails.
@@ -185,9 +185,9 @@ impl Client {
             session_request: None,
             lost_session_requests: 0,
             retry_budget: RetryBudget::default(),
-            keeps_leases: false,
-            stage: CloseStage::Open,
-            suggested: None,
+            has_refreshed_lease: false,
+            close_stage: CloseStage::Open,
+            last_suggestion: None,
             last_tag: Tag(0),
             rng,
             options,
@@ -209,13 +209,13 @@ impl Client {
                     is_urgent && execution_mode == ExecutionMode::Write,
                 );
             }
-            ClientInput::Connected { endpoint } => self.connected(turn, endpoint),
-            ClientInput::Disconnected { endpoint } => self.disconnected(turn, endpoint),
-            ClientInput::Received { endpoint, response } => self.received(turn, endpoint, response),
+            ClientInput::Connected { endpoint } => self.handle_connected(turn, endpoint),
+            ClientInput::Disconnected { endpoint } => self.handle_disconnected(turn, endpoint),
+            ClientInput::Received { endpoint, response } => self.handle_response(turn, endpoint, response),
             ClientInput::Watch { watch, payload, from } => self.watch(turn, watch, payload, from),
             ClientInput::Consumed { watch, bytes } => self.consumed(turn, watch, bytes),
             ClientInput::Unwatch { watch } => self.unwatch(turn, watch),
-            ClientInput::Receiving { endpoint } => self.receiving(turn, endpoint),
+            ClientInput::Receiving { endpoint } => self.handle_partial_response(turn, endpoint),
             ClientInput::Wake => {}
             ClientInput::Close { deadline } => self.close(turn, deadline),
         }
@@ -243,12 +243,12 @@ impl Client {
 
     /// The latest time at which the driver must send [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
-        let session = self.session.as_ref().filter(|_| self.stage == CloseStage::Open);
+        let session = self.session.as_ref().filter(|_| self.close_stage == CloseStage::Open);
         let session = session.and_then(|session| match self.session_request {
             None => self.keep_alive_at(session),
             Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
         });
-        let link = self.links.deadline(!self.operations.is_empty() || self.watches.want_link());
+        let link = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
         let requests = Time::earlier(self.operations.next_due(), self.watches.deadline());
         Time::earlier(requests, Time::earlier(session, link))
     }
@@ -267,7 +267,7 @@ impl Client {
         deadline: Time,
         is_urgent: bool,
     ) {
-        self.keeps_leases |= is_urgent;
+        self.has_refreshed_lease |= is_urgent;
         if let Err(why) = self.may_submit(payload.len(), is_urgent) {
             turn.complete(operation, Outcome::NotDone { why });
             return;
@@ -283,14 +283,21 @@ impl Client {
                 );
             }
             ExecutionMode::Write => {
-                let kind = OperationKind::Write { operation, caller, payload, sequence: None, lost: false, is_urgent };
+                let kind = OperationKind::Write {
+                    operation,
+                    caller,
+                    payload,
+                    sequence: None,
+                    has_lost_attempt: false,
+                    is_urgent,
+                };
                 self.operations.insert(tag, kind, Phase::Queued, deadline);
             }
         }
     }
 
     fn may_submit(&self, bytes: usize, is_urgent: bool) -> Result<(), WhyNotDone> {
-        if self.stage != CloseStage::Open {
+        if self.close_stage != CloseStage::Open {
             return Err(WhyNotDone::Closed);
         }
         if self.outstanding() >= self.options.operations_max.saturating_add(usize::from(is_urgent) * IN_FLIGHT_LIMIT) {
@@ -304,10 +311,10 @@ impl Client {
     }
 
     fn close(&mut self, turn: &mut Turn, deadline: Time) {
-        if self.stage == CloseStage::Open {
+        if self.close_stage == CloseStage::Open {
             self.end_watches(turn);
-            self.stage = CloseStage::Closing(deadline);
-            self.operations.clip_deadlines(deadline);
+            self.close_stage = CloseStage::Closing(deadline);
+            self.operations.cap_deadlines(deadline);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The client's outstanding operations: which are ready to be sent, and when the others are due.
 
-use super::{EndpointId, OperationId, sorted::Sorted};
+use super::{EndpointId, OperationId, sorted::SortedSet};
 use crate::{
     caller::Caller,
     ids::Sequence,
@@ -20,11 +20,11 @@ pub(super) struct Operation {
     pub kind: OperationKind,
     /// When the first attempt was sent. An answer proves that the cluster received the request after this time, but not
     /// exactly when.
-    pub first_sent: Option<Time>,
+    pub first_sent_at: Option<Time>,
     /// Number of attempts sent.
     pub attempts: u32,
     /// Number of attempts refused because the node did not lead.
-    pub leaderless: u32,
+    pub not_leader_refusals: u32,
     /// Whether the client immediately followed the last refusal's redirect to the leader.
     pub was_redirected: bool,
     /// The last refusal.
@@ -49,14 +49,14 @@ pub(super) enum OperationKind {
         /// Assigned with the first attempt. It belongs to the current session.
         sequence: Option<Sequence>,
         /// Whether the outcome of an attempt is unknown. From then on the write ends as done or unknown.
-        lost: bool,
+        has_lost_attempt: bool,
         /// Whether the write only refreshes leases. It then has priority over other writes of this client.
         is_urgent: bool,
     },
     SessionRequest(SessionRequest),
 }
 
-/// A request that the client makes on its own to manage its session. There is one at a time.
+/// An internal request with which the client manages its session. At most one is in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SessionRequest {
     Register,
@@ -83,7 +83,7 @@ pub(super) struct Attempt {
     pub endpoint: EndpointId,
     /// Identifies the connection.
     pub connection: Tag,
-    pub since: Time,
+    pub sent_at: Time,
     /// When the attempt counts as lost, unless the node is still working on it.
     pub until: Time,
     pub inquiry: Inquiry,
@@ -97,7 +97,7 @@ pub(super) enum Inquiry {
     /// The inquiry is not answered yet. It was sent after the request, so the request may still be in transit.
     Sent,
     /// The node answered that the request is not a pending write.
-    Denied,
+    NotPending,
 }
 
 impl Attempt {
@@ -129,11 +129,11 @@ impl Operation {
     }
 
     pub fn has_lost_attempt(&self) -> bool {
-        matches!(self.kind, OperationKind::Write { lost: true, .. })
+        matches!(self.kind, OperationKind::Write { has_lost_attempt: true, .. })
     }
 
     /// Whether the last refusal was for overload.
-    pub fn is_pushed_back(&self) -> bool {
+    pub fn was_refused_for_overload(&self) -> bool {
         matches!(self.refusal, Some(Refusal::Overloaded { .. }))
     }
 
@@ -153,7 +153,7 @@ impl Operation {
 
     /// The operation's keys in the lists of `Operations`: its phase, its next timer, and whether it is non-urgent. The
     /// timer is the deadline or the end of the phase, whichever is earlier.
-    fn listing(&self) -> (Phase, Time, bool) {
+    fn list_keys(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
@@ -166,7 +166,7 @@ impl Operation {
     /// Records that an attempt is sent.
     pub fn begin_attempt(&mut self, open: Attempt) {
         self.phase = Phase::Open(open);
-        self.first_sent.get_or_insert(open.since);
+        self.first_sent_at.get_or_insert(open.sent_at);
         self.attempts = self.attempts.saturating_add(1);
         if let OperationKind::Read { mode: mode @ ReadMode::Participant, .. } = &mut self.kind {
             *mode = ReadMode::Leader;
@@ -175,13 +175,13 @@ impl Operation {
 
     /// Number of attempts that failed for a reason other than the node not being the leader.
     pub fn failed_attempts(&self) -> u32 {
-        self.attempts - self.leaderless
+        self.attempts - self.not_leader_refusals
     }
 
     /// Records that the outcome of an attempt is unknown.
     pub fn lose_attempt(&mut self) {
-        if let OperationKind::Write { lost, .. } = &mut self.kind {
-            *lost = true;
+        if let OperationKind::Write { has_lost_attempt, .. } = &mut self.kind {
+            *has_lost_attempt = true;
         }
     }
 }
@@ -199,19 +199,27 @@ pub(super) struct Operations {
     /// `None` for a completed operation. Removing each entry at once would move all later entries.
     table: VecDeque<(Tag, Option<Operation>)>,
     outstanding: usize,
-    ready: Sorted<Tag>,
+    ready: SortedSet<Tag>,
     /// Urgent writes come first.
-    queue: Sorted<(bool, Tag)>,
-    timers: Sorted<(Time, Tag)>,
+    queue: SortedSet<(bool, Tag)>,
+    timers: SortedSet<(Time, Tag)>,
 }
 
 impl Operations {
     pub fn insert(&mut self, tag: Tag, kind: OperationKind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
-        let (attempts, leaderless, was_redirected) = (0, 0, false);
-        let operation =
-            Operation { kind, first_sent: None, attempts, leaderless, was_redirected, refusal: None, deadline, phase };
-        self.add_to_lists(tag, operation.listing());
+        let (attempts, not_leader_refusals, was_redirected) = (0, 0, false);
+        let operation = Operation {
+            kind,
+            first_sent_at: None,
+            attempts,
+            not_leader_refusals,
+            was_redirected,
+            refusal: None,
+            deadline,
+            phase,
+        };
+        self.add_to_lists(tag, operation.list_keys());
         self.table.push_back((tag, Some(operation)));
         self.outstanding += 1;
     }
@@ -219,9 +227,9 @@ impl Operations {
     pub fn remove(&mut self, tag: Tag) {
         let position = self.position(tag).expect("only an outstanding operation is removed");
         let (_, operation) = &mut self.table[position];
-        let listing = operation.as_ref().expect("only an outstanding operation is removed").listing();
+        let list_keys = operation.as_ref().expect("only an outstanding operation is removed").list_keys();
         *operation = None;
-        self.remove_from_lists(tag, listing);
+        self.remove_from_lists(tag, list_keys);
         self.outstanding -= 1;
         while let Some((_, None)) = self.table.front() {
             self.table.pop_front();
@@ -238,15 +246,15 @@ impl Operations {
     /// Changes an operation and updates the lists.
     pub fn change(&mut self, tag: Tag, change: impl FnOnce(&mut Operation)) {
         let operation = self.get_mut(tag);
-        let before = operation.listing();
+        let before = operation.list_keys();
         change(operation);
-        let after = operation.listing();
+        let after = operation.list_keys();
         self.remove_from_lists(tag, before);
         self.add_to_lists(tag, after);
     }
 
     /// Limits all deadlines to `limit`.
-    pub fn clip_deadlines(&mut self, limit: Time) {
+    pub fn cap_deadlines(&mut self, limit: Time) {
         let tags: Vec<Tag> = self.iter().map(|(tag, _)| tag).collect();
         for tag in tags {
             self.change(tag, |operation| operation.deadline = operation.deadline.min(limit));

@@ -12,23 +12,23 @@ const TOKENS_MAX: u64 = 16;
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetryBudget {
     /// Number of tokens missing from a full bucket.
-    spent: u64,
+    missing_tokens: u64,
     /// The time until which the bucket has been refilled.
-    credited: Time,
+    refilled_at: Time,
 }
 
 impl RetryBudget {
-    pub fn earn(&mut self) {
-        self.spent = self.spent.saturating_sub(1);
+    pub fn add_token(&mut self) {
+        self.missing_tokens = self.missing_tokens.saturating_sub(1);
     }
 
     /// Takes a token, if there is one. The bucket gains one token per `interval`.
-    pub fn spend(&mut self, now: Time, interval: Span) -> bool {
-        let earned = now.since(self.credited).0 / interval.0;
-        self.credited = self.credited + interval.times(earned);
-        self.spent = self.spent.saturating_sub(earned);
-        let has_token = self.spent < TOKENS_MAX;
-        self.spent += u64::from(has_token);
+    pub fn try_take_token(&mut self, now: Time, interval: Span) -> bool {
+        let earned = now.since(self.refilled_at).0 / interval.0;
+        self.refilled_at = self.refilled_at + interval.times(earned);
+        self.missing_tokens = self.missing_tokens.saturating_sub(earned);
+        let has_token = self.missing_tokens < TOKENS_MAX;
+        self.missing_tokens += u64::from(has_token);
         has_token
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Number of in-flight sequence numbers reserved for lease refreshes, once the client has refreshed a lease.
-const URGENT_RESERVE: usize = 8;
+const RESERVED_URGENT_SEQUENCES: usize = 8;
 
 impl Client {
     /// Abandons a session that may have expired, and starts the session request that is needed now.
@@ -27,7 +27,7 @@ impl Client {
         }
         self.end_session_request();
         if let Some(request) = wanted {
-            let deadline = match (request, self.stage) {
+            let deadline = match (request, self.close_stage) {
                 (SessionRequest::Close, CloseStage::Closing(deadline)) => deadline,
                 _ => Time::NEVER,
             };
@@ -51,11 +51,12 @@ impl Client {
             // will.
             let is_in_flight =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
-            let wanted = self.operations.first_queued().is_some() || is_in_flight && self.stage == CloseStage::Open;
+            let wanted =
+                self.operations.first_queued().is_some() || is_in_flight && self.close_stage == CloseStage::Open;
             return wanted.then_some(SessionRequest::Register);
         };
         let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|at| now >= at);
-        match self.stage {
+        match self.close_stage {
             CloseStage::Open => is_keep_alive_due.then_some(SessionRequest::KeepAlive),
             CloseStage::Closing(deadline) => {
                 (self.outstanding() == 0 && now < deadline).then_some(SessionRequest::Close)
@@ -67,13 +68,13 @@ impl Client {
     /// When to send a keep-alive. `None` while writes keep the session alive, unless overload delays them.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
-        (is_quiet || session.is_held_back()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
+        (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
     }
 
     /// Disconnects a closing client when nothing is left to do.
     pub(super) fn update_close(&mut self, turn: &mut Turn) {
-        if matches!(self.stage, CloseStage::Closing(_)) && self.operations.is_empty() {
-            self.stage = CloseStage::Closed;
+        if matches!(self.close_stage, CloseStage::Closing(_)) && self.operations.is_empty() {
+            self.close_stage = CloseStage::Closed;
             self.session = None;
             while let Some(endpoint) = self.links.find_alive(|_| true) {
                 self.links.set_state(endpoint, LinkState::Down);
@@ -95,7 +96,7 @@ impl Client {
             self.lose_link(turn, endpoint);
         }
         let endpoint = self.links.current();
-        if (!self.operations.is_empty() || self.watches.want_link()) && self.links.may_connect(turn.now) {
+        if (!self.operations.is_empty() || self.watches.needs_connection()) && self.links.may_connect(turn.now) {
             self.links.set_state(endpoint, LinkState::Connecting { until: turn.now + self.links.timeout(endpoint) });
             turn.out.push(ClientOutput::Connect { endpoint });
         }
@@ -104,7 +105,7 @@ impl Client {
     pub(super) fn send_ready(&mut self, turn: &mut Turn) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
-        let attempt = Attempt { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
+        let attempt = Attempt { endpoint, connection, sent_at: turn.now, until: turn.now, inquiry: Inquiry::Sent };
         let attempt = attempt.extended(turn.now, self.links.timeout(endpoint));
         let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
         let mut last_visited = Tag(0);
@@ -117,7 +118,7 @@ impl Client {
                 self.send(turn, tag, attempt);
             }
         }
-        let reserved = if self.keeps_leases { URGENT_RESERVE } else { 0 };
+        let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
         let ordinary_max = self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved);
         while let Some(tag) = self.operations.first_queued()
             && let Some(session) = &mut self.session
@@ -133,7 +134,7 @@ impl Client {
     }
 
     pub(super) fn has_suggested_on(&self, connection: Tag) -> bool {
-        self.suggested.is_some_and(|(_, suggested_on)| suggested_on == connection)
+        self.last_suggestion.is_some_and(|(_, suggested_on)| suggested_on == connection)
     }
 
     /// Suggests an election to the next node, if this operation has failed often enough.
@@ -145,11 +146,12 @@ impl Client {
         };
         let is_due = self.options.suggest_election_after > 0
             && failures > 0
-            && !operation.is_pushed_back()
+            && !operation.was_refused_for_overload()
             && failures.is_multiple_of(self.options.suggest_election_after);
-        let suggested_recently = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
+        let suggested_recently =
+            self.last_suggestion.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
         if is_due && !suggested_recently {
-            self.suggested = Some((turn.now, attempt.connection));
+            self.last_suggestion = Some((turn.now, attempt.connection));
             turn.note(ClientNote::Suggested { endpoint: attempt.endpoint });
             let request = ClientRequest::new(attempt.connection.0, Body::Suggest);
             turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
@@ -201,13 +203,13 @@ impl Client {
 
 fn build_request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>) -> ClientRequest {
     let tag = tag.0;
-    let open_session = || session.expect("writes and these session requests are sent in an open session");
+    let open_session = || session.expect("writes, keep-alives and closes need an open session");
     match &operation.kind {
         OperationKind::Read { caller, payload, mode, .. } => {
             ClientRequest { tag, caller: caller.clone(), body: Body::Read { mode: *mode, payload: payload.clone() } }
         }
         OperationKind::Write { caller, payload, sequence, .. } => {
-            let sequence = sequence.expect("a write is sent under a sequence");
+            let sequence = sequence.expect("a write has a sequence number when it is sent");
             let (session, acked, payload) = (open_session().id(), open_session().acked(), payload.clone());
             let body = Body::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload };
             ClientRequest { tag: 0, caller: caller.clone(), body }

@@ -20,7 +20,7 @@ pub(super) struct Session {
     /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
     /// Whether a node has refused or queued a write because of overload since the session was last idle.
-    is_held_back: bool,
+    is_throttled: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
 }
@@ -32,7 +32,7 @@ impl Session {
     pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let last_active = sent_at.max(now - Span(ttl.0 / 2));
-        Self { id, ttl, last_active, is_held_back: false, acked: Sequence(0), in_flight: VecDeque::new() }
+        Self { id, ttl, last_active, is_throttled: false, acked: Sequence(0), in_flight: VecDeque::new() }
     }
 
     pub fn id(&self) -> SessionId {
@@ -50,7 +50,7 @@ impl Session {
 
     /// Assigns the next sequence number.
     pub fn assign(&mut self, tag: Tag) -> Sequence {
-        assert!(self.has_room(IN_FLIGHT_LIMIT), "a sequence is asked for only when there is room");
+        assert!(self.has_room(IN_FLIGHT_LIMIT), "the caller has checked `has_room`");
         self.in_flight.push_back(Some(tag));
         Sequence(self.acked.0 + self.in_flight.len() as u64)
     }
@@ -89,18 +89,18 @@ impl Session {
 
     /// Records an answer to a request of this session that was sent at `sent_at`: the cluster saw the session then or
     /// later.
-    pub fn note_activity(&mut self, sent_at: Time) {
+    pub fn record_activity(&mut self, sent_at: Time) {
         self.last_active = self.last_active.max(sent_at);
         // A delayed write only proves activity at its send time, and the next write may be delayed just as long.
-        self.is_held_back &= !self.is_idle();
+        self.is_throttled &= !self.is_idle();
     }
 
-    pub fn hold_back(&mut self) {
-        self.is_held_back = true;
+    pub fn mark_throttled(&mut self) {
+        self.is_throttled = true;
     }
 
-    pub fn is_held_back(&self) -> bool {
-        self.is_held_back
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled
     }
 
     pub fn keep_alive_at(&self, percent: u8) -> Time {

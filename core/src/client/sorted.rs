@@ -7,15 +7,15 @@ use alloc::collections::VecDeque;
 /// Tags ascend, attempts time out in the order in which they were sent, and most are answered in that order. So nearly
 /// every change is at one of the ends and costs almost nothing. Any other change moves at most half of the values.
 #[derive(Clone, Debug)]
-pub(super) struct Sorted<T>(VecDeque<T>);
+pub(super) struct SortedSet<T>(VecDeque<T>);
 
-impl<T> Default for Sorted<T> {
+impl<T> Default for SortedSet<T> {
     fn default() -> Self {
         Self(VecDeque::new())
     }
 }
 
-impl<T: Ord + Copy> Sorted<T> {
+impl<T: Ord + Copy> SortedSet<T> {
     pub fn insert(&mut self, value: T) {
         if self.0.back().is_none_or(|last| *last < value) {
             self.0.push_back(value);
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn matches_a_set_under_inserts_and_removals() {
-        let (mut sorted, mut set, mut random) = (Sorted::default(), BTreeSet::new(), 1u32);
+        let (mut sorted, mut set, mut random) = (SortedSet::default(), BTreeSet::new(), 1u32);
         for _ in 0..10_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             let value = random >> 27;

@@ -6,10 +6,10 @@
 //! watch does not follow the leader.
 //!
 //! A dead connection that carries only watches would go unnoticed. So the client regularly asks each member for the
-//! progress of one watch, at an interval of [`PING_TIMEOUTS`] times `try_timeout`.
+//! progress of one watch, at an interval of [`PING_INTERVAL_FACTOR`] times `try_timeout`.
 
 use super::{
-    Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::Source,
+    Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::AnswerSource,
     operations::Tag,
 };
 use crate::{
@@ -25,9 +25,9 @@ use bytes::Bytes;
 use core::ops::Bound;
 
 /// The interval between progress requests, as a multiple of `try_timeout`.
-pub(super) const PING_TIMEOUTS: u64 = 2;
+pub(super) const PING_INTERVAL_FACTOR: u64 = 2;
 /// Maximum bytes of events of one revision. A larger revision ends the watch.
-const REVISION_MAX: usize = 1 << 30;
+const REVISION_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug)]
 struct Watch {
@@ -36,13 +36,13 @@ struct Watch {
     next: Revision,
     phase: WatchPhase,
     /// Number of refusals since the last answer.
-    refused: u32,
+    refusals: u32,
     /// Bytes of events that the application has not consumed yet.
-    unread: usize,
+    unconsumed_bytes: usize,
     /// Bytes that the application has consumed, but that are not yet reported to the member.
-    consumed: usize,
+    credit_to_return: usize,
     /// The events of revision `next` received so far, if the revision arrives in parts.
-    parts: Vec<u8>,
+    partial_revision: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,13 +75,13 @@ pub(super) struct Watches {
     waiting: BTreeSet<(Time, WatchId)>,
     opened: BTreeMap<Tag, OpenWatch>,
     ping_at: Time,
-    /// The watch named in the most recent progress request.
-    pinged: Tag,
+    /// The watch whose progress was requested last.
+    last_pinged: Tag,
 }
 
 impl Watches {
     /// Whether a watch has to be opened, so that a connection is needed.
-    pub fn want_link(&self) -> bool {
+    pub fn needs_connection(&self) -> bool {
         !self.ready.is_empty()
     }
 
@@ -107,7 +107,7 @@ impl Watches {
         let watch = self.watches.get_mut(&id).expect("only a watch has a phase");
         let before = core::mem::replace(&mut watch.phase, phase);
         // Discard a partial revision; the next member sends it again from the beginning.
-        watch.parts = Vec::new();
+        watch.partial_revision = Vec::new();
         self.remove_from_lists(id, before);
         match phase {
             WatchPhase::Ready => _ = self.ready.insert(id),
@@ -144,7 +144,7 @@ impl Watches {
 
 impl Client {
     pub(super) fn watch(&mut self, turn: &mut Turn, id: WatchId, payload: Bytes, from: Revision) {
-        if self.stage != CloseStage::Open {
+        if self.close_stage != CloseStage::Open {
             turn.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
             return;
         }
@@ -152,10 +152,10 @@ impl Client {
             payload,
             next: from,
             phase: WatchPhase::Ready,
-            refused: 0,
-            unread: 0,
-            consumed: 0,
-            parts: Vec::new(),
+            refusals: 0,
+            unconsumed_bytes: 0,
+            credit_to_return: 0,
+            partial_revision: Vec::new(),
         };
         let before = self.watches.watches.insert(id, watch);
         assert!(before.is_none(), "each watch has an id of its own");
@@ -172,13 +172,13 @@ impl Client {
     /// Records that the application has consumed events. Their credit is returned to the member in large batches.
     pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
-        let bytes = bytes.min(watch.unread);
-        watch.unread -= bytes;
-        watch.consumed += bytes;
+        let bytes = bytes.min(watch.unconsumed_bytes);
+        watch.unconsumed_bytes -= bytes;
+        watch.credit_to_return += bytes;
         if let WatchPhase::Open(tag) = watch.phase
-            && 2 * watch.consumed >= self.options.watch_credit as usize
+            && 2 * watch.credit_to_return >= self.options.watch_credit as usize
         {
-            let credit = core::mem::take(&mut watch.consumed) as u32;
+            let credit = core::mem::take(&mut watch.credit_to_return) as u32;
             let endpoint = self.watches.opened[&tag].endpoint;
             turn.out.push(ClientOutput::Send {
                 endpoint,
@@ -195,13 +195,13 @@ impl Client {
             while let Some(id) = self.watches.ready.first().copied() {
                 let tag = self.next_tag();
                 if self.watches.opened.is_empty() {
-                    self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_TIMEOUTS);
+                    self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
                 }
                 self.watches.set_phase(id, WatchPhase::Open(tag));
                 self.watches.opened.insert(tag, OpenWatch { endpoint, connection, watch: Some(id) });
-                let watch = self.watches.watches.get_mut(&id).expect("it is ready");
-                watch.consumed = 0;
-                let credit = (self.options.watch_credit as usize).saturating_sub(watch.unread) as u32;
+                let watch = self.watches.watches.get_mut(&id).expect("a ready watch has an entry");
+                watch.credit_to_return = 0;
+                let credit = (self.options.watch_credit as usize).saturating_sub(watch.unconsumed_bytes) as u32;
                 let request =
                     ClientRequest::new(tag.0, Body::Watch { from: watch.next, credit, payload: watch.payload.clone() });
                 turn.out.push(ClientOutput::Send { endpoint, request });
@@ -209,21 +209,21 @@ impl Client {
             }
         }
         if turn.now >= self.watches.ping_at && !self.watches.opened.is_empty() {
-            self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_TIMEOUTS);
+            self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_INTERVAL_FACTOR);
             self.ping(turn);
         }
     }
 
     /// Asks each member in use for the progress of one watch, in rotation.
     fn ping(&mut self, turn: &mut Turn) {
-        let last_pinged = self.watches.pinged;
+        let last_pinged = self.watches.last_pinged;
         let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));
         let mut targets = BTreeMap::new();
         for (tag, opened) in later_watches.chain(self.watches.opened.range(..=last_pinged)) {
             if opened.watch.is_some() && !targets.contains_key(&opened.endpoint) {
                 targets.insert(opened.endpoint, *tag);
                 if targets.len() == 1 {
-                    self.watches.pinged = *tag;
+                    self.watches.last_pinged = *tag;
                 }
             }
         }
@@ -237,7 +237,7 @@ impl Client {
     pub(super) fn events(
         &mut self,
         turn: &mut Turn,
-        source: Source,
+        source: AnswerSource,
         tag: Tag,
         (from, next): (Revision, Revision),
         mut payload: Bytes,
@@ -255,28 +255,28 @@ impl Client {
             self.end_at_member(turn, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
-        (watch.next, watch.refused) = (next, 0);
+        (watch.next, watch.refusals) = (next, 0);
         if from == next && !payload.is_empty() {
-            return self.keep_part(turn, id, tag, &payload);
+            return self.buffer_fragment(turn, id, tag, &payload);
         }
-        watch.unread += payload.len();
-        if from < next && !watch.parts.is_empty() {
-            watch.parts.extend_from_slice(&payload);
-            payload = core::mem::take(&mut watch.parts).into();
+        watch.unconsumed_bytes += payload.len();
+        if from < next && !watch.partial_revision.is_empty() {
+            watch.partial_revision.extend_from_slice(&payload);
+            payload = core::mem::take(&mut watch.partial_revision).into();
         }
         turn.out.push(ClientOutput::Events { watch: id, next, payload });
     }
 
-    /// Keeps a part of a large revision. The application cannot consume it yet, so its credit is returned at once.
-    fn keep_part(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, part: &[u8]) {
+    /// Buffers a fragment of a large revision. The application cannot consume it yet, so its credit returns at once.
+    fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, part: &[u8]) {
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
-        let length = watch.parts.len() + part.len();
-        if length > REVISION_MAX {
+        let length = watch.partial_revision.len() + part.len();
+        if length > REVISION_BYTES_MAX {
             self.unwatch(turn, id);
-            let why = WatchEnd::Refused(Refusal::TooLarge { limit: REVISION_MAX as u64, actual: length as u64 });
+            let why = WatchEnd::Refused(Refusal::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
             return turn.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
-        watch.parts.extend_from_slice(part);
+        watch.partial_revision.extend_from_slice(part);
         let (endpoint, credit) = (self.watches.opened[&tag].endpoint, part.len() as u32);
         turn.out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
@@ -293,7 +293,7 @@ impl Client {
     }
 
     /// Whether this response confirms an `Unwatch`.
-    pub(super) fn confirm_unwatch(&mut self, source: Source, tag: Tag) -> bool {
+    pub(super) fn confirm_unwatch(&mut self, source: AnswerSource, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
         let is_confirmed =
             opened.is_some_and(|opened| (opened.endpoint, opened.connection) == source && opened.watch.is_none());
@@ -304,7 +304,7 @@ impl Client {
     }
 
     /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
-    pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: Source, tag: Tag, refusal: &Refusal) -> bool {
+    pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag, refusal: &Refusal) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
         // The member and the application ended the watch concurrently. The answer to `Unwatch` follows.
@@ -318,12 +318,12 @@ impl Client {
             }
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
-                watch.refused = watch.refused.saturating_add(1);
-                let refusals = watch.refused;
+                watch.refusals = watch.refusals.saturating_add(1);
+                let refusals = watch.refusals;
                 let wait = self.backoff(refusals);
                 self.watches.set_phase(id, WatchPhase::Waiting(turn.now + wait));
                 let leader = if let Refusal::NotLeader { leader } = refusal { *leader } else { None };
-                self.leave(turn, endpoint, leader);
+                self.switch_endpoint(turn, endpoint, leader);
             }
         }
         true

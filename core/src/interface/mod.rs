@@ -36,13 +36,13 @@ pub enum Input {
     /// Backpressure: a client's send buffer is full (its reads must wait) or has drained again. This input is
     /// needed because a short query may have a long result. A driver that never sends this input must queue every
     /// answer itself.
-    Flow {
+    FlowControl {
         connection: ConnectionId,
         /// Whether the client can take more answers.
         open: bool,
     },
     /// A client's connection was closed.
-    Gone { connection: ConnectionId },
+    ClientClosed { connection: ConnectionId },
     /// A disk operation completed.
     Disk { op: OpId, result: DiskResult },
     /// The time returned by [`crate::Node::deadline`] has come.

@@ -97,7 +97,7 @@ pub enum Note {
     /// A session expired.
     Expired { session: SessionId },
     /// A read waits for a heartbeat round that starts after this event.
-    ReadNoted {
+    ReadQueued {
         /// The index that must be applied first.
         index: Index,
     },
@@ -115,13 +115,13 @@ pub enum Note {
     /// A proposal was retransmitted, because too few members had answered.
     Retransmitted { index: Index },
     /// The leader queued commands that a follower forwarded.
-    ForwardTaken {
+    ForwardQueued {
         from: NodeId,
         /// Number of commands.
         commands: u32,
     },
     /// The leader reported the index assigned to commands that this node forwarded.
-    ForwardPlaced { index: Index },
+    ForwardProposed { index: Index },
     /// In thrifty mode, a proposal is sent to every member, because the quorum that was asked first was too slow.
     Widened { index: Index },
     /// A delegate was too slow, and the leader gave its proposal to another one.
@@ -179,7 +179,7 @@ pub enum Note {
         state_hash: u64,
     },
     /// The transfer of a snapshot was aborted: it is damaged or no longer needed.
-    TransferGivenUp {
+    TransferAborted {
         /// The last index that the snapshot covers.
         index: Index,
     },
@@ -195,7 +195,7 @@ pub enum Note {
         index: Index,
     },
     /// A read arrived after the leader's lease had expired, so it needs a heartbeat round.
-    LeaseLapsed {
+    LeaseExpired {
         /// When it expired, by the leader's clock.
         at: Time,
     },

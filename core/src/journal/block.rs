@@ -11,9 +11,9 @@ use alloc::{vec, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Size of a block in bytes: the largest write that disks may perform atomically.
-pub(super) const BLOCK: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
-const FRAME: usize = 16;
+const FRAME_HEADER_BYTES: usize = 16;
 
 /// The result of decoding a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,12 +27,13 @@ pub(super) enum Block<T> {
 
 /// Encodes `value` into a block.
 pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
-    let mut block = vec![0; BLOCK];
-    let length = postcard::to_slice(value, &mut block[FRAME..]).expect("plain values encode into a block").len();
+    let mut block = vec![0; BLOCK_BYTES];
+    let length =
+        postcard::to_slice(value, &mut block[FRAME_HEADER_BYTES..]).expect("plain values encode into a block").len();
     block[..4].copy_from_slice(&magic);
     block[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-    block[12..FRAME].copy_from_slice(&(length as u32).to_le_bytes());
-    let crc = crc32fast::hash(&block[8..FRAME + length]);
+    block[12..FRAME_HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
+    let crc = crc32fast::hash(&block[8..FRAME_HEADER_BYTES + length]);
     block[4..8].copy_from_slice(&crc.to_le_bytes());
     block
 }
@@ -40,14 +41,18 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
 /// Decodes a block. The input may be arbitrary bytes.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
     let u32_at = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
-    let end = FRAME.saturating_add(u32_at(12) as usize);
-    if block.len() != BLOCK || block[..4] != magic || end > BLOCK || crc32fast::hash(&block[8..end]) != u32_at(4) {
+    let end = FRAME_HEADER_BYTES.saturating_add(u32_at(12) as usize);
+    if block.len() != BLOCK_BYTES
+        || block[..4] != magic
+        || end > BLOCK_BYTES
+        || crc32fast::hash(&block[8..end]) != u32_at(4)
+    {
         return Block::Bad;
     }
     if u32_at(8) != FORMAT_VERSION {
         return Block::OtherVersion(u32_at(8));
     }
-    match postcard::take_from_bytes(&block[FRAME..end]) {
+    match postcard::take_from_bytes(&block[FRAME_HEADER_BYTES..end]) {
         Ok((value, [])) => Block::Good(value),
         _ => Block::Bad,
     }

@@ -44,9 +44,9 @@ pub enum JournalError {
     /// A file was written by a newer version of Ios.
     OtherVersion { file: FileId, version: u32 },
     /// The directory cannot be listed.
-    Listing(DiskError),
+    ListFailed(DiskError),
     /// The identity file cannot be read.
-    Identity(DiskError),
+    IdentityReadFailed(DiskError),
 }
 
 impl fmt::Display for JournalError {
@@ -105,12 +105,12 @@ impl fmt::Display for JournalError {
                  that wrote it",
                 super::FORMAT_VERSION
             ),
-            JournalError::Listing(error) => write!(
+            JournalError::ListFailed(error) => write!(
                 f,
                 "the data directory cannot be listed: {error}. Check that it exists, that it may be read, and the \
                  disk"
             ),
-            JournalError::Identity(error) => write!(
+            JournalError::IdentityReadFailed(error) => write!(
                 f,
                 "the identity file cannot be read: {error}. Check the disk; the member starts again once the file is \
                  readable"

@@ -3,7 +3,7 @@
 
 use super::{
     Identity, SnapshotSeal, identity,
-    record::{HEADER, Header, Kind, RECORD_MAGIC, SLOT, SLOT_MAGIC, footprint},
+    record::{HEADER_BYTES, Header, Kind, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC, footprint},
     segment,
 };
 use crate::{
@@ -61,7 +61,7 @@ pub struct Extent {
     pub fact: Fact,
 }
 
-/// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity names
+/// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity lists
 /// that segment or a later one; [`DurabilityTracker`] keeps track of that.
 pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
     extents(file, writes).into_iter().map(|extent| extent.fact).collect()
@@ -70,10 +70,10 @@ pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
 /// Like [`facts`], with the position of each.
 pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
     match file {
-        FileId::Identity => identity::agreed(writes).map_or(Vec::new(), |stored| {
+        FileId::Identity => identity::agreed_state(writes).map_or(Vec::new(), |stored| {
             let offset = writes.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
             let length = writes.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-            let facts = [Fact::Identity(stored.identity), Fact::Newest { segment: stored.newest }];
+            let facts = [Fact::Identity(stored.identity), Fact::Newest { segment: stored.newest_segment }];
             let snapshot = stored.snapshot.map(Fact::Snapshot);
             facts.into_iter().chain(snapshot).map(|fact| Extent { offset, length, fact }).collect()
         }),
@@ -124,15 +124,15 @@ fn parse_records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>
     let mut at = 0;
     while let Some(rest) = run.get(at..) {
         let (length, fact) = if let Some(header) = Header::decode(RECORD_MAGIC, rest) {
-            let payload = at + HEADER..at + HEADER + header.length as usize;
-            let is_intact = payload.end <= run.len() && header.fits(&run[payload]);
+            let payload = at + HEADER_BYTES..at + HEADER_BYTES + header.length as usize;
+            let is_intact = payload.end <= run.len() && header.matches_payload(&run[payload]);
             (
                 footprint(u64::from(header.length)) as usize,
                 (is_intact && header.segment >= segment).then(|| fact_of(&header)),
             )
         } else if let Some(header) = Header::decode(SLOT_MAGIC, rest) {
             let Header { ordinal, view, index, digest, .. } = header;
-            (SLOT, (header.segment >= segment).then_some(Fact::Slot { ordinal, view, index, digest }))
+            (SLOT_BYTES, (header.segment >= segment).then_some(Fact::Slot { ordinal, view, index, digest }))
         } else {
             break;
         };
@@ -154,12 +154,12 @@ fn fact_of(header: &Header) -> Fact {
     }
 }
 
-/// Tracks the operations of one disk as they become durable. Facts in a segment that the identity file does not name
+/// Tracks the operations of one disk as they become durable. Facts in a segment that the identity file does not list
 /// yet are held back, because a crash would undo them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DurabilityTracker {
-    newest: u64,
-    held: BTreeMap<u64, Vec<Fact>>,
+    newest_segment: u64,
+    deferred_facts: BTreeMap<u64, Vec<Fact>>,
 }
 
 impl DurabilityTracker {
@@ -169,7 +169,7 @@ impl DurabilityTracker {
         match action {
             DiskAction::Create { file: FileId::Segment(segment), .. }
             | DiskAction::Reuse { file: FileId::Segment(segment), .. } => {
-                self.held.remove(segment);
+                self.deferred_facts.remove(segment);
                 Vec::new()
             }
             DiskAction::Create { file: FileId::Identity, head, .. } => {
@@ -185,10 +185,10 @@ impl DurabilityTracker {
                 let extents = extents(FileId::Segment(*segment), writes);
                 extents.iter().for_each(visit);
                 let found = extents.into_iter().map(|extent| extent.fact);
-                if *segment <= self.newest {
+                if *segment <= self.newest_segment {
                     return found.collect();
                 }
-                self.held.entry(*segment).or_default().extend(found);
+                self.deferred_facts.entry(*segment).or_default().extend(found);
                 Vec::new()
             }
             // A crash may undo the first half of an update: see the module documentation of `identity`.
@@ -197,11 +197,11 @@ impl DurabilityTracker {
                 let mut found = facts(FileId::Identity, writes);
                 for fact in &found {
                     if let Fact::Newest { segment } = fact {
-                        self.newest = *segment;
+                        self.newest_segment = *segment;
                     }
                 }
-                let later = self.held.split_off(&(self.newest + 1));
-                found.extend(core::mem::replace(&mut self.held, later).into_values().flatten());
+                let later = self.deferred_facts.split_off(&(self.newest_segment + 1));
+                found.extend(core::mem::replace(&mut self.deferred_facts, later).into_values().flatten());
                 found
             }
         }

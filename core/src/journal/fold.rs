@@ -36,56 +36,58 @@ pub(super) type Position = (u64, u32);
 pub(super) struct Fold {
     entries: BTreeMap<Index, IndexState>,
     /// The indexes that the next commit index record would commit.
-    undecided: BTreeSet<Index>,
+    uncommitted: BTreeSet<Index>,
     commit_index: Index,
     losses: Vec<Position>,
     /// Repaired losses. They count again if an index up to the commit index has no committed batch.
-    repaired: Vec<Position>,
+    repaired_losses: Vec<Position>,
     /// The position of the first record that the latest incarnation wrote itself, as opposed to copied. `None` while
     /// that is unknown.
-    incarnation: Option<Position>,
+    incarnation_start: Option<Position>,
     divergence: Option<Index>,
 }
 
 struct IndexState {
-    at: Position,
+    position: Position,
     accepted: Option<(View, Batch)>,
     committed: bool,
     unknown: Option<Unknown>,
     /// Other batches accepted earlier at this index. An unknown record may turn out to be one of them.
-    earlier: Vec<Batch>,
+    earlier_batches: Vec<Batch>,
 }
 
 impl Fold {
-    /// Notes that the records from `at` on were written by a new incarnation; earlier records already existed when it
-    /// started.
-    pub(super) fn begin_incarnation(&mut self, at: Position) {
-        self.incarnation = Some(at);
+    /// Notes that the records from `position` on were written by a new incarnation; earlier records already existed
+    /// when it started.
+    pub(super) fn begin_incarnation(&mut self, position: Position) {
+        self.incarnation_start = Some(position);
     }
 
     /// Replays the next record.
-    pub(super) fn take(&mut self, at: Position, item: StoredRecord) {
+    pub(super) fn replay(&mut self, position: Position, item: StoredRecord) {
         match item {
-            StoredRecord::Record(Record::Accepted { view, index, batch }) => self.on_accepted(at, view, index, batch),
-            StoredRecord::Record(Record::Committed { index, batch }) => self.on_committed(at, index, batch),
-            StoredRecord::Unknown { index, unknown } => self.on_unknown(at, index, unknown),
+            StoredRecord::Record(Record::Accepted { view, index, batch }) => {
+                self.on_accepted(position, view, index, batch)
+            }
+            StoredRecord::Record(Record::Committed { index, batch }) => self.on_committed(position, index, batch),
+            StoredRecord::Unknown { index, unknown } => self.on_unknown(position, index, unknown),
             StoredRecord::Record(Record::CommitIndex { index }) => self.on_commit_index(index),
             StoredRecord::Loss => {
-                self.undecided.clear();
-                self.losses.push(at);
+                self.uncommitted.clear();
+                self.losses.push(position);
             }
             StoredRecord::Record(Record::Whole) => {
-                let incarnation = self.incarnation;
-                self.repaired.extend(
-                    self.losses.extract_if(.., |loss| incarnation.is_some_and(|incarnation| *loss < incarnation)),
-                );
+                let incarnation_start = self.incarnation_start;
+                self.repaired_losses.extend(self.losses.extract_if(.., |loss| {
+                    incarnation_start.is_some_and(|incarnation_start| *loss < incarnation_start)
+                }));
             }
         }
     }
 
-    fn on_accepted(&mut self, at: Position, view: View, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
-        entry.at = at;
+    fn on_accepted(&mut self, position: Position, view: View, index: Index, batch: Batch) {
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
+        entry.position = position;
         if entry.committed {
             return;
         }
@@ -103,22 +105,22 @@ impl Fold {
         } else {
             entry.accept(view, batch);
         }
-        self.update_undecided(index);
+        self.update_uncommitted(index);
     }
 
-    fn on_committed(&mut self, at: Position, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
-        entry.at = at;
+    fn on_committed(&mut self, position: Position, index: Index, batch: Batch) {
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
+        entry.position = position;
         match entry.committed_digest() {
             Some(digest) if digest != batch.digest() => self.record_divergence(index),
             _ => entry.commit(batch),
         }
-        self.update_undecided(index);
+        self.update_uncommitted(index);
     }
 
-    fn on_unknown(&mut self, at: Position, index: Index, unknown: Unknown) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
-        entry.at = at;
+    fn on_unknown(&mut self, position: Position, index: Index, unknown: Unknown) {
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
+        entry.position = position;
         match entry.committed_digest() {
             Some(digest) if unknown.committed && digest != unknown.digest => self.record_divergence(index),
             Some(_) => {}
@@ -135,14 +137,14 @@ impl Fold {
                 }
             },
         }
-        self.update_undecided(index);
+        self.update_uncommitted(index);
     }
 
     fn on_commit_index(&mut self, index: Index) {
         self.commit_index = self.commit_index.max(index);
-        let above = self.undecided.split_off(&index.next());
-        for index in core::mem::replace(&mut self.undecided, above) {
-            let entry = self.entries.get_mut(&index).expect("undecided indexes have entries");
+        let above = self.uncommitted.split_off(&index.next());
+        for index in core::mem::replace(&mut self.uncommitted, above) {
+            let entry = self.entries.get_mut(&index).expect("uncommitted indexes have entries");
             match &mut entry.unknown {
                 Some(unknown) => unknown.committed = true,
                 None => entry.committed = true,
@@ -151,11 +153,11 @@ impl Fold {
     }
 
     /// Updates whether a commit index record can still commit this index.
-    fn update_undecided(&mut self, index: Index) {
+    fn update_uncommitted(&mut self, index: Index) {
         if self.entries[&index].committed_digest().is_none() {
-            self.undecided.insert(index);
+            self.uncommitted.insert(index);
         } else {
-            self.undecided.remove(&index);
+            self.uncommitted.remove(&index);
         }
     }
 
@@ -171,14 +173,14 @@ impl Fold {
 
     /// The recovered state. A snapshot replaces everything up to `base`.
     pub(super) fn finish(mut self, identity: super::Identity, base: Index) -> Recovered {
-        let repaired = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired };
-        let last_loss = self.losses.iter().chain(repaired).max().copied();
+        let repaired_losses = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired_losses };
+        let last_loss = self.losses.iter().chain(repaired_losses).max().copied();
         let entries = self.entries.split_off(&base.next()).into_iter().map(|(index, entry)| RecoveredEntry {
             index,
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,
-            certain: last_loss.is_none_or(|loss| entry.at > loss),
+            certain: last_loss.is_none_or(|loss| entry.position > loss),
         });
         Recovered {
             identity,
@@ -193,8 +195,8 @@ impl Fold {
 }
 
 impl IndexState {
-    fn new(at: Position) -> Self {
-        Self { at, accepted: None, committed: false, unknown: None, earlier: Vec::new() }
+    fn new(position: Position) -> Self {
+        Self { position, accepted: None, committed: false, unknown: None, earlier_batches: Vec::new() }
     }
 
     /// The digest of the committed batch, if one is known.
@@ -208,18 +210,18 @@ impl IndexState {
 
     fn accept(&mut self, view: View, batch: Batch) {
         match &mut self.accepted {
-            Some((held_view, _)) if *held_view > view => self.earlier.push(batch),
-            Some((held_view, held_batch)) if *held_batch == batch => *held_view = view,
+            Some((accepted_view, _)) if *accepted_view > view => self.earlier_batches.push(batch),
+            Some((accepted_view, accepted_batch)) if *accepted_batch == batch => *accepted_view = view,
             accepted => {
                 let replaced = accepted.replace((view, batch));
-                self.earlier.extend(replaced.map(|(_, batch)| batch));
+                self.earlier_batches.extend(replaced.map(|(_, batch)| batch));
             }
         }
     }
 
     fn commit(&mut self, batch: Batch) {
         let view = match &self.accepted {
-            Some((view, held_batch)) if *held_batch == batch => *view,
+            Some((view, accepted_batch)) if *accepted_batch == batch => *view,
             _ => View::ZERO,
         };
         self.accepted = Some((view, batch));
@@ -228,6 +230,6 @@ impl IndexState {
 
     fn find(&self, digest: Digest) -> Option<Batch> {
         let accepted = self.accepted.iter().map(|(_, batch)| batch);
-        accepted.chain(&self.earlier).find(|batch| batch.digest() == digest).cloned()
+        accepted.chain(&self.earlier_batches).find(|batch| batch.digest() == digest).cloned()
     }
 }

@@ -15,7 +15,7 @@
 
 use super::{
     Identity, JournalError, SnapshotSeal,
-    block::{self, BLOCK, Block},
+    block::{self, BLOCK_BYTES, Block},
     seal,
 };
 use crate::{
@@ -31,35 +31,35 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const MAGIC: [u8; 4] = *b"ioNd";
 /// Number of slots written by each of the two writes of an update.
-const HALF: usize = 3;
-const SLOTS: usize = 2 * HALF;
+const SLOTS_PER_HALF: usize = 3;
+const SLOTS: usize = 2 * SLOTS_PER_HALF;
 /// Size of the file in bytes.
-pub(super) const FILE_BYTES: u64 = (SLOTS * BLOCK) as u64;
+pub(super) const FILE_BYTES: u64 = (SLOTS * BLOCK_BYTES) as u64;
 
 /// The content of a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct StoredIdentity {
     counter: u64,
     pub(super) identity: Identity,
     /// The newest segment in use; 0 before the first. Files with higher numbers are leftovers.
-    pub(super) newest: u64,
+    pub(super) newest_segment: u64,
     /// The oldest segment in use. Files with lower numbers are removed or reused.
-    pub(super) oldest: u64,
+    pub(super) oldest_segment: u64,
     /// The valid snapshot, which replaces everything up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
     /// The highest [level] of any data that might be in the directory.
     pub(super) level: u32,
 }
 
-impl Stored {
+impl StoredIdentity {
     /// Whether the values are in the range that a correct node writes. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
         let index = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
         let block = self.snapshot.map_or(1, |seal| seal.block);
-        let is_later = self.identity.promised.epoch() > Epoch::ZERO;
-        self.counter.max(self.newest).max(self.identity.incarnation.0).max(index) < u64::MAX / 2
-            && is_later == self.identity.entered.is_some()
-            && (1..=self.newest.max(1)).contains(&self.oldest)
+        let is_after_first_epoch = self.identity.promised.epoch() > Epoch::ZERO;
+        self.counter.max(self.newest_segment).max(self.identity.incarnation.0).max(index) < u64::MAX / 2
+            && is_after_first_epoch == self.identity.entered.is_some()
+            && (1..=self.newest_segment.max(1)).contains(&self.oldest_segment)
             && (1..=SNAPSHOT_BLOCK_MAX).contains(&block)
     }
 }
@@ -69,7 +69,14 @@ impl Stored {
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
-        &Stored { counter: 1, identity, newest: 0, oldest: 1, snapshot, level: level::FIRST_LEVEL },
+        &StoredIdentity {
+            counter: 1,
+            identity,
+            newest_segment: 0,
+            oldest_segment: 1,
+            snapshot,
+            level: level::FIRST_LEVEL,
+        },
     );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
@@ -87,7 +94,7 @@ pub(super) fn open(
     if !files.iter().any(|(file, _)| *file == FileId::Identity) {
         return Err(JournalError::IdentityMissing);
     }
-    let image = read(disk).map_err(JournalError::Identity)?;
+    let image = read(disk).map_err(JournalError::IdentityReadFailed)?;
     if seal::is_sealed(&image) {
         return Err(JournalError::Sealed);
     }
@@ -99,7 +106,7 @@ pub(super) fn open(
     if !found.has_genesis(genesis) {
         return Err(JournalError::ForeignGenesis { found: found.genesis, wanted: genesis });
     }
-    if found.incarnation == Incarnation::LAST {
+    if found.incarnation == Incarnation::RETIRED {
         return Err(JournalError::Retired);
     }
     Ok(file)
@@ -114,11 +121,11 @@ pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
     };
     let mut image = Vec::with_capacity(FILE_BYTES as usize);
     for slot in 0..SLOTS {
-        if let Ok(bytes) = disk.read(FileId::Identity, (slot * BLOCK) as u64, BLOCK) {
+        if let Ok(bytes) = disk.read(FileId::Identity, (slot * BLOCK_BYTES) as u64, BLOCK_BYTES) {
             image.extend_from_slice(&bytes);
             error = None;
         }
-        image.resize((slot + 1) * BLOCK, 0);
+        image.resize((slot + 1) * BLOCK_BYTES, 0);
     }
     error.map_or(Ok(image), Err)
 }
@@ -131,66 +138,67 @@ pub fn identity_of(image: &[u8]) -> Option<Identity> {
 /// Whether an identity file is left over from an interrupted format: empty, all zeros, or a truncated file
 /// in which no two slots agree.
 pub fn is_unfinished(image: &[u8]) -> bool {
-    let begins = image.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected);
-    let is_cut = (image.len() as u64) < FILE_BYTES && begins;
-    image.iter().all(|byte| *byte == 0) || is_cut && choose(image).is_err()
+    let has_magic = image.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected);
+    let is_truncated = (image.len() as u64) < FILE_BYTES && has_magic;
+    image.iter().all(|byte| *byte == 0) || is_truncated && choose(image).is_err()
 }
 
 /// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in one half, an
 /// interrupted update could be the cause, so no slot is reported.
 pub fn damaged_slots(image: &[u8]) -> Vec<usize> {
-    let slots: Vec<&[u8]> = image.chunks(BLOCK).collect();
-    let alone = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
-    let odd: Vec<usize> = (0..slots.len()).filter(alone).collect();
-    let in_both = odd.iter().any(|slot| *slot < HALF) && odd.iter().any(|slot| *slot >= HALF);
-    if in_both { odd } else { Vec::new() }
+    let slots: Vec<&[u8]> = image.chunks(BLOCK_BYTES).collect();
+    let is_unmatched = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
+    let unmatched: Vec<usize> = (0..slots.len()).filter(is_unmatched).collect();
+    let is_in_both_halves =
+        unmatched.iter().any(|slot| *slot < SLOTS_PER_HALF) && unmatched.iter().any(|slot| *slot >= SLOTS_PER_HALF);
+    if is_in_both_halves { unmatched } else { Vec::new() }
 }
 
 /// Whether a write to the identity file is the second half of an update.
 pub(super) fn ends_update(writes: &[(u64, Bytes)]) -> bool {
-    writes.iter().any(|(offset, _)| *offset >= (HALF * BLOCK) as u64)
+    writes.iter().any(|(offset, _)| *offset >= (SLOTS_PER_HALF * BLOCK_BYTES) as u64)
 }
 
 /// The newest state on which two slots of a write agree.
-pub(super) fn agreed(writes: &[(u64, Bytes)]) -> Option<Stored> {
-    let slots = decoded(writes.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK)));
-    newest_pair(&slots.into_iter().filter_map(good).collect::<Vec<_>>())
+pub(super) fn agreed_state(writes: &[(u64, Bytes)]) -> Option<StoredIdentity> {
+    let slots = decode_slots(writes.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)));
+    newest_pair(&slots.into_iter().filter_map(plausible_state).collect::<Vec<_>>())
 }
 
 /// Decodes slots. A slot that equals the previous one, as most do, is not decoded again.
-fn decoded<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<Stored>> {
-    let mut decoded: Vec<Block<Stored>> = Vec::with_capacity(SLOTS);
+fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredIdentity>> {
+    let mut blocks: Vec<Block<StoredIdentity>> = Vec::with_capacity(SLOTS);
     let mut before: &[u8] = &[];
     for slot in slots {
-        let block = match decoded.last() {
+        let block = match blocks.last() {
             Some(block) if core::ptr::eq(slot, before) || slot == before => block.clone(),
             _ => block::decode(MAGIC, slot),
         };
-        decoded.push(block);
+        blocks.push(block);
         before = slot;
     }
-    decoded
+    blocks
 }
 
 /// Picks the valid state of an identity file.
 pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
-    let blocks = decoded(image.chunks(BLOCK).take(SLOTS));
+    let blocks = decode_slots(image.chunks(BLOCK_BYTES).take(SLOTS));
     let other =
         blocks.iter().find_map(|block| if let Block::OtherVersion(version) = block { Some(*version) } else { None });
     if let Some(version) = other {
         return Err(JournalError::OtherVersion { file: FileId::Identity, version });
     }
-    let slots: Vec<Stored> = blocks.into_iter().filter_map(good).collect();
+    let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
     let counter = slots.iter().map(|slot| slot.counter).max().unwrap_or(0);
     let stored = newest_pair(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
-    Ok(IdentityFile { stored, counter, wanted: 0, durable: 0, update: None })
+    Ok(IdentityFile { stored, counter, changes: 0, durable_changes: 0, update: None })
 }
 
-fn good(block: Block<Stored>) -> Option<Stored> {
-    if let Block::Good(stored) = block { Some(stored).filter(Stored::is_plausible) } else { None }
+fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
+    if let Block::Good(stored) = block { Some(stored).filter(StoredIdentity::is_plausible) } else { None }
 }
 
-fn newest_pair(slots: &[Stored]) -> Option<Stored> {
+fn newest_pair(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
     let paired = slots.iter().enumerate().filter(|(position, slot)| slots[..*position].contains(slot));
     paired.map(|(_, slot)| slot).max_by_key(|slot| slot.counter).cloned()
 }
@@ -199,12 +207,12 @@ fn newest_pair(slots: &[Stored]) -> Option<Stored> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct IdentityFile {
     /// The state in memory, including changes that are not durable yet. Its counter is that of the last update started.
-    pub(super) stored: Stored,
+    pub(super) stored: StoredIdentity,
     /// The highest counter on the disk.
     counter: u64,
     /// Number of changes made in memory, and how many of them are durable.
-    wanted: u64,
-    durable: u64,
+    changes: u64,
+    durable_changes: u64,
     update: Option<Update>,
 }
 
@@ -213,31 +221,31 @@ struct Update {
     op: OpId,
     since: Time,
     /// Number of changes that are durable once this update completes.
-    covers: u64,
+    last_change: u64,
     slot: Bytes,
-    second_half: bool,
+    is_second_half: bool,
 }
 
 impl IdentityFile {
     /// Registers a change that was just made, and returns its number for [`IdentityFile::is_durable`].
-    pub(super) fn changed(&mut self) -> u64 {
-        self.wanted += 1;
-        self.wanted
+    pub(super) fn record_change(&mut self) -> u64 {
+        self.changes += 1;
+        self.changes
     }
 
     /// The number of the newest change.
     pub(super) fn newest_change(&self) -> u64 {
-        self.wanted
+        self.changes
     }
 
     /// Whether change number `change` is durable, so that the node may act on it.
     pub(super) fn is_durable(&self, change: u64) -> bool {
-        self.durable >= change
+        self.durable_changes >= change
     }
 
     /// Whether an update should start: there are new changes, and no update is in progress.
     pub(super) fn wants_update(&self) -> bool {
-        self.update.is_none() && self.wanted > self.durable
+        self.update.is_none() && self.changes > self.durable_changes
     }
 
     /// When the write in progress was started.
@@ -251,7 +259,7 @@ impl IdentityFile {
         self.counter += 1;
         self.stored.counter = self.counter;
         let slot = Bytes::from(block::encode(MAGIC, &self.stored));
-        let update = Update { op, since: now, covers: self.wanted, slot, second_half: false };
+        let update = Update { op, since: now, last_change: self.changes, slot, is_second_half: false };
         out.push(update.write());
         self.update = Some(update);
     }
@@ -264,10 +272,10 @@ impl IdentityFile {
     /// Handles the completion of a write: starts the second half as operation `next`, or ends the update.
     pub(super) fn advance(&mut self, now: Time, next: OpId, out: &mut Vec<Output>) {
         let mut update = self.update.take().expect("an identity update is under way");
-        if update.second_half {
-            self.durable = update.covers;
+        if update.is_second_half {
+            self.durable_changes = update.last_change;
         } else {
-            (update.op, update.since, update.second_half) = (next, now, true);
+            (update.op, update.since, update.is_second_half) = (next, now, true);
             out.push(update.write());
             self.update = Some(update);
         }
@@ -276,8 +284,9 @@ impl IdentityFile {
 
 impl Update {
     fn write(&self) -> Output {
-        let first = if self.second_half { HALF } else { 0 };
-        let writes = (first..first + HALF).map(|slot| ((slot * BLOCK) as u64, self.slot.clone())).collect();
+        let first = if self.is_second_half { SLOTS_PER_HALF } else { 0 };
+        let writes =
+            (first..first + SLOTS_PER_HALF).map(|slot| ((slot * BLOCK_BYTES) as u64, self.slot.clone())).collect();
         Output::Disk { op: self.op, action: DiskAction::Write { file: FileId::Identity, writes } }
     }
 }

@@ -4,9 +4,9 @@ use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
 
 /// Number of bytes read at a time.
-const PIECE: u64 = 16 << 10;
+const PIECE_BYTES: u64 = 16 << 10;
 /// A failed read is split and retried, down to ranges of this many bytes.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 /// Number of pieces kept in memory. The id table and the data area are read alternately, and a record may span two
 /// pieces.
 const CACHED_PIECES: usize = 3;
@@ -23,7 +23,7 @@ struct Piece {
     start: u64,
     bytes: Vec<u8>,
     /// Unreadable ranges. Their bytes are zero in `bytes`.
-    bad: Vec<(u64, u64)>,
+    unreadable_ranges: Vec<(u64, u64)>,
 }
 
 /// The first position of `magic` that is a multiple of eight. Zeros are skipped quickly, because a new file is mostly
@@ -52,7 +52,7 @@ impl<'a> Image<'a> {
         while at < end {
             let piece = self.piece(at);
             let stop = end.min(piece.start + piece.bytes.len() as u64);
-            if stop <= at || piece.bad.iter().any(|(from, to)| *from < stop && at < *to) {
+            if stop <= at || piece.unreadable_ranges.iter().any(|(from, to)| *from < stop && at < *to) {
                 return false;
             }
             into.extend_from_slice(&piece.bytes[(at - piece.start) as usize..(stop - piece.start) as usize]);
@@ -70,14 +70,14 @@ impl<'a> Image<'a> {
             let bytes = &piece.bytes[((at - piece.start) as usize).min(piece.bytes.len())..];
             match find_in(bytes, magic) {
                 Some(position) => return Some(at + position as u64),
-                None => at = piece.start + PIECE,
+                None => at = piece.start + PIECE_BYTES,
             }
         }
         None
     }
 
     fn piece(&mut self, at: u64) -> &Piece {
-        let start = at - at % PIECE;
+        let start = at - at % PIECE_BYTES;
         if let Some(position) = self.pieces.iter().position(|piece| piece.start == start) {
             // The most recently used piece is the last.
             let piece = self.pieces.remove(position);
@@ -93,20 +93,20 @@ impl<'a> Image<'a> {
     }
 
     fn load(&mut self, start: u64) -> Piece {
-        let length = PIECE.min(self.length - start);
+        let length = PIECE_BYTES.min(self.length - start);
         if let Ok(bytes) = self.disk.read(self.file, start, length as usize) {
-            return Piece { start, bytes, bad: Vec::new() };
+            return Piece { start, bytes, unreadable_ranges: Vec::new() };
         }
-        let mut piece = Piece { start, bytes: vec![0; length as usize], bad: Vec::new() };
+        let mut piece = Piece { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
         let mut pending = vec![(start, start + length)];
         while let Some((from, to)) = pending.pop() {
             match self.disk.read(self.file, from, (to - from) as usize) {
                 Ok(bytes) if bytes.len() as u64 == to - from => {
                     piece.bytes[(from - start) as usize..(to - start) as usize].copy_from_slice(&bytes);
                 }
-                _ if to - from <= SECTOR => piece.bad.push((from, to)),
+                _ if to - from <= SECTOR_BYTES => piece.unreadable_ranges.push((from, to)),
                 _ => {
-                    let middle = from + ((to - from) / 2).next_multiple_of(SECTOR);
+                    let middle = from + ((to - from) / 2).next_multiple_of(SECTOR_BYTES);
                     pending.extend([(from, middle), (middle, to)]);
                 }
             }

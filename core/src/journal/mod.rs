@@ -21,8 +21,8 @@
 //! * every record of every round but the last is durable, and
 //! * every record up to the second-to-last seal is durable *and sealed*.
 //!
-//! When a segment is full, its last round is sealed, then the identity names the next segment, and only then is the
-//! next segment used. So the identity always names the segment being written, and all records of older segments are
+//! When a segment is full, its last round is sealed, then the identity lists the next segment, and only then is the
+//! next segment used. So the identity always lists the segment being written, and all records of older segments are
 //! durable and sealed. Each record of a segment also states how many records the previous segment has.
 //!
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So once the
@@ -30,7 +30,7 @@
 //! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
 //! records. Each slot and record stores its segment number, numbers are never reused, and a record with an older
 //! number counts as never written. After a crash between the rename and the header write, recovery ignores the file:
-//! it is either obsolete, or not yet named by the identity.
+//! it is either obsolete, or not yet listed in the identity.
 //!
 //! # Torn or corrupt
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
@@ -64,9 +64,9 @@
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
 //! read again. Likewise, a corrupt record must not look torn later, when the evidence of its durability is corrupt too.
 //! This cannot happen either: every record before the cut counts as durable. So does every copy, because the identity
-//! named its segment only after the copy was synced. Records judged unknown or lost after the cut were copied with that
-//! verdict. So the verdicts of an incarnation that has sent messages are final. An incarnation that died before the
-//! identity named its segment has sent no message, so the next incarnation may judge differently.
+//! listed its segment only after the copy was synced. Records judged unknown or lost after the cut were copied with
+//! that verdict. So the verdicts of an incarnation that has sent messages are final. An incarnation that died before
+//! the identity listed its segment has sent no message, so the next incarnation may judge differently.
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
@@ -76,9 +76,9 @@
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
 //!
 //! # Snapshots
-//! A [`snapshot`] replaces every record up to its index, once the identity names it. The log then starts with the
+//! A [`snapshot`] replaces every record up to its index, once the identity lists it. The log then starts with the
 //! oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but those
-//! indexes cannot be mistaken for empty: all of them were committed, and the identity still names the index.
+//! indexes cannot be mistaken for empty: all of them were committed, and the identity still has the index.
 //!
 //! # A full disk
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
@@ -126,7 +126,7 @@ pub use facts::{DurabilityTracker, Extent, Fact, contents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
-pub use seal::{Unsealed, seal};
+pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;
 pub use snapshot::{BlockRead, READS_MAX, checksum};
 
@@ -143,14 +143,14 @@ use fold::Fold;
 use identity::IdentityFile;
 use record::{Header, StoredRecord};
 use serde::{Deserialize, Serialize};
-use snapshot::{Loss, Snapshots};
+use snapshot::{LossStatus, Snapshots};
 use writer::{Creation, Round, Segment, WriterStage};
 
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// Unsynced bytes beyond which [`Journal::is_behind`] applies backpressure.
-const BACKLOG_MAX: usize = 64 << 20;
+/// Unsynced bytes beyond which [`Journal::is_backlogged`] applies backpressure.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB per second.
 const TIME_PER_KIB: Span = Span::millis(20);
 
@@ -182,7 +182,7 @@ pub struct Identity {
     /// bootstrapped.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The epoch in which this disk votes, which is that of `promised`. `None` in the first epoch.
-    pub entered: Option<Box<Entered>>,
+    pub entered: Option<Box<EnteredEpoch>>,
 }
 
 impl Identity {
@@ -194,7 +194,7 @@ impl Identity {
 
 /// The epoch in which a disk votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Entered {
+pub struct EnteredEpoch {
     /// The first index of the epoch. Everything below it is committed.
     pub first: Index,
     /// The configuration of the epoch.
@@ -253,10 +253,10 @@ pub fn format_to_join(
     configuration: &Configuration,
     BootstrapInfo { cluster, disks, genesis }: BootstrapInfo,
 ) -> Option<Vec<DiskAction>> {
-    let is_plain = genesis == configuration.genesis_hash();
-    let nonce = if is_plain { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
-    let fits = is_plain || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
-    fits.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
+    let is_unrestored = genesis == configuration.genesis_hash();
+    let nonce = if is_unrestored { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
+    let is_same_genesis = is_unrestored || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
+    is_same_genesis.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
 }
 
 fn format_actions(
@@ -286,24 +286,24 @@ pub struct Journal {
     identity: IdentityFile,
     stage: WriterStage,
     /// Number of the last disk operation in this incarnation.
-    ops: u64,
+    last_op: u64,
 
     /// Inputs for the fresh segment: the recovered records to copy into it, the position in the old segment from which
     /// it takes over, and the number of records in the old segment's predecessor.
     copies: Vec<StoredRecord>,
     cut: u32,
-    before: Option<u32>,
+    previous_records: Option<u32>,
 
     /// The current segment, the one being created, and the next one once it is ready for use.
     segment: Option<Segment>,
     creation: Option<Creation>,
-    prepared: Option<Segment>,
+    next_segment: Option<Segment>,
     /// Set while the disk is full.
-    full: Option<DiskFull>,
+    disk_full: Option<DiskFull>,
     /// Whether the driver has reported that nothing can be written.
-    blocked: bool,
+    is_disk_blocked: bool,
 
-    /// Records that wait for a round. Callers limit their total size by checking [`Journal::is_behind`].
+    /// Records that wait for a round. Callers limit their total size by checking [`Journal::is_backlogged`].
     staged: Vec<StoredRecord>,
     staged_bytes: usize,
     round: Option<Round>,
@@ -313,15 +313,15 @@ pub struct Journal {
     unsealed_bytes: usize,
     unsealed_since: Time,
     /// Since when slots or commit index records have been waiting with no round in progress.
-    lazy_since: Option<Time>,
+    deferred_since: Option<Time>,
     /// The identity change that has to be durable before any further record is written.
-    mark: Option<u64>,
+    level_change: Option<u64>,
 
     /// The number of the last record to reach each stage, in field order: appended, in need of a sync soon, included in
     /// a round, durable, sealed.
     appended: u64,
-    urgent: u64,
-    rounds_begun: u64,
+    last_urgent: u64,
+    submitted: u64,
     synced: u64,
     sealed: u64,
 }
@@ -346,11 +346,11 @@ impl Journal {
         disk: &mut dyn ReadDisk,
         restore: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<(Journal, Recovered), JournalError> {
-        let files = disk.files().map_err(JournalError::Listing)?;
+        let files = disk.files().map_err(JournalError::ListFailed)?;
         let mut identity = identity::open(node, genesis, &files, disk)?;
         let mut fold = Fold::default();
         let nonce = identity.stored.identity.nonce;
-        let (oldest, newest) = (identity.stored.oldest, identity.stored.newest);
+        let (oldest, newest) = (identity.stored.oldest_segment, identity.stored.newest_segment);
         let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
         let opened = &mut identity.stored.identity;
         // A record may carry a later epoch than the identity if the node crashed while entering that epoch. Nothing was
@@ -359,24 +359,24 @@ impl Journal {
             opened.promised = opened.promised.max(tail.promised);
         }
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
-        let named = identity.stored.snapshot;
-        let mut recovered = fold.finish(opened.clone(), named.map_or(Index::ZERO, |seal| seal.index));
+        let stored_seal = identity.stored.snapshot;
+        let mut recovered = fold.finish(opened.clone(), stored_seal.map_or(Index::ZERO, |seal| seal.index));
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
         }
-        recovered.snapshot = named.filter(|seal| snapshot::read_snapshot(disk, seal, restore));
+        recovered.snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, restore));
         let is_in_use = |file: &FileId| match file {
             FileId::Identity => true,
             FileId::Segment(segment) => *segment >= oldest,
-            FileId::Snapshot(index) => named.is_some_and(|seal| seal.index.0 == *index),
+            FileId::Snapshot(index) => stored_seal.is_some_and(|seal| seal.index.0 == *index),
         };
         let snapshots = Snapshots {
             current: recovered.snapshot,
             to_remove: files.iter().map(|(file, _)| *file).filter(|file| !is_in_use(file)).collect(),
             segments: tail.segments,
-            loss: if recovered.loss { Loss::Open } else { Loss::None },
+            loss: if recovered.loss { LossStatus::Unrepaired } else { LossStatus::None },
             ..Snapshots::default()
         };
         let mut copies = tail.items;
@@ -389,15 +389,15 @@ impl Journal {
             options,
             identity,
             stage: WriterStage::Closed,
-            ops: 0,
+            last_op: 0,
             copies,
             cut: tail.cut,
-            before: tail.before,
+            previous_records: tail.previous_records,
             segment: None,
             creation: None,
-            prepared: None,
-            full: None,
-            blocked: false,
+            next_segment: None,
+            disk_full: None,
+            is_disk_blocked: false,
             staged: Vec::new(),
             staged_bytes: 0,
             round: None,
@@ -405,11 +405,11 @@ impl Journal {
             unsealed: Vec::new(),
             unsealed_bytes: 0,
             unsealed_since: Time(0),
-            lazy_since: None,
-            mark: None,
+            deferred_since: None,
+            level_change: None,
             appended: 0,
-            urgent: 0,
-            rounds_begun: 0,
+            last_urgent: 0,
+            submitted: 0,
             synced: 0,
             sealed: 0,
         };
@@ -421,7 +421,7 @@ impl Journal {
         if self.is_volatile() {
             return true;
         }
-        // The first update of the identity names the fresh segment, and starts only when that segment is complete.
+        // The first update of the identity lists the fresh segment, and starts only when that segment is complete.
         self.identity.is_durable(1)
     }
 
@@ -436,13 +436,13 @@ impl Journal {
         let promised = &mut self.identity.stored.identity.promised;
         if view > *promised {
             *promised = view;
-            self.identity.changed();
+            self.identity.record_change();
         }
     }
 
     /// Enters the epoch of `view`, and promises that view. The promise takes effect and becomes durable as in
     /// [`Journal::promise`].
-    pub fn enter(&mut self, view: View, entered: Entered) {
+    pub fn enter(&mut self, view: View, entered: EnteredEpoch) {
         assert!(view.epoch() > self.identity().promised.epoch(), "an epoch is entered once");
         self.identity.stored.identity.entered = Some(Box::new(entered));
         self.promise(view);
@@ -450,10 +450,10 @@ impl Journal {
 
     /// Marks the directory so that versions below this [level](crate::level) refuse it. Later records wait until
     /// the mark is durable. Called before writing anything that those versions cannot read.
-    pub fn mark(&mut self, level: u32) {
+    pub fn require_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
-            self.mark = Some(self.identity.changed());
+            self.level_change = Some(self.identity.record_change());
         }
     }
 
@@ -462,22 +462,22 @@ impl Journal {
         self.identity.stored.level
     }
 
-    /// Whether records must wait until the level set by `mark` is durable.
-    fn awaits_mark(&self) -> bool {
-        self.mark.is_some_and(|change| !self.identity.is_durable(change))
+    /// Whether records must wait until the level set by `require_level` is durable.
+    fn awaits_level_change(&self) -> bool {
+        self.level_change.is_some_and(|change| !self.identity.is_durable(change))
     }
 
     /// Marks this disk as retired: it never opens again. Called when the node turns out to run on an old copy of its
     /// disk.
     pub fn retire(&mut self) -> Ticket {
-        self.identity.stored.identity.incarnation = Incarnation::LAST;
-        Ticket { records: 0, identity: self.identity.changed() }
+        self.identity.stored.identity.incarnation = Incarnation::RETIRED;
+        Ticket { records: 0, identity: self.identity.record_change() }
     }
 
     /// Records the bootstrap of the cluster.
     pub fn record_bootstrap(&mut self, cluster: ClusterId, nonces: Vec<DiskNonce>) {
         self.identity.stored.identity.bootstrapped = Some((cluster, nonces));
-        self.identity.changed();
+        self.identity.record_change();
     }
 
     pub fn append(&mut self, record: Record) {
@@ -485,10 +485,10 @@ impl Journal {
             return;
         }
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
-            self.mark(batch.level());
+            self.require_level(batch.level());
         }
-        if record == Record::Whole && self.snapshots.loss == Loss::Open {
-            self.snapshots.loss = Loss::Repaired(self.appended + 1);
+        if record == Record::Whole && self.snapshots.loss == LossStatus::Unrepaired {
+            self.snapshots.loss = LossStatus::Repaired(self.appended + 1);
         }
         if let Record::CommitIndex { index } = record {
             // Nothing waits for a commit index record, and the last of several in a row replaces the others.
@@ -499,7 +499,7 @@ impl Journal {
             self.appended += 1;
         } else {
             self.appended += 1;
-            self.urgent = self.appended;
+            self.last_urgent = self.appended;
         }
         let item = StoredRecord::Record(record);
         self.staged_bytes += item.footprint() as usize;
@@ -509,7 +509,7 @@ impl Journal {
     /// Appends a commit index that the caller needs to be durable: a ticket taken after this call covers it.
     pub fn append_commit_index(&mut self, index: Index) {
         self.append(Record::CommitIndex { index });
-        self.urgent = self.appended;
+        self.last_urgent = self.appended;
     }
 
     /// Like [`Journal::append`], but builds the record only if the journal is persistent.
@@ -521,7 +521,7 @@ impl Journal {
 
     /// A ticket for everything appended so far.
     pub fn ticket(&self) -> Ticket {
-        Ticket { records: self.urgent, identity: self.identity.newest_change() }
+        Ticket { records: self.last_urgent, identity: self.identity.newest_change() }
     }
 
     /// Whether everything before `ticket` is durable. Commit index records are not waited for, except for those of
@@ -543,8 +543,8 @@ impl Journal {
         if self.wants_round() {
             self.begin_round(now, out);
         }
-        if self.has_deferred_writes() && self.lazy_since.is_none() {
-            self.lazy_since = Some(now);
+        if self.has_deferred_writes() && self.deferred_since.is_none() {
+            self.deferred_since = Some(now);
         }
     }
 
@@ -553,7 +553,7 @@ impl Journal {
         self.stage == WriterStage::Closed && !self.is_volatile()
             || self.may_write_identity() && self.identity.wants_update()
             || self.wants_round()
-            || self.has_deferred_writes() && self.lazy_since.is_none()
+            || self.has_deferred_writes() && self.deferred_since.is_none()
     }
 
     /// Writes slots without delay from now on, because the node is shutting down. With its slot, a record that is
@@ -579,8 +579,8 @@ impl Journal {
             if error == DiskError::Full && self.abandon_creation(op) {
                 self.snapshots.release_spares();
                 out.push(Output::Note(Note::DiskFull { file }));
-                let since = self.full.map_or(now, |full| full.since);
-                self.full = Some(DiskFull { since, retry_at: Some(now + DISK_FULL_RETRY_INTERVAL) });
+                let since = self.disk_full.map_or(now, |full| full.since);
+                self.disk_full = Some(DiskFull { since, retry_at: Some(now + DISK_FULL_RETRY_INTERVAL) });
                 self.proceed(now, out);
                 return Ok(true);
             }
@@ -590,9 +590,9 @@ impl Journal {
             let next = self.next_op();
             self.identity.advance(now, next, out);
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {
-            self.created();
+            self.complete_creation();
         } else if self.round.as_ref().is_some_and(|round| round.op == op) {
-            self.round_done(now);
+            self.complete_round(now);
         } else {
             self.snapshots.complete_op(op);
         }
@@ -612,15 +612,15 @@ impl Journal {
     /// When to call [`Journal::wake`]: to write slots and commit index records after the idle time, or to retry on a
     /// full disk.
     pub fn deadline(&self) -> Option<Time> {
-        let again = self.full.and_then(|full| full.retry_at);
-        Time::earlier(self.seal_due(), again)
+        let retry_at = self.disk_full.and_then(|full| full.retry_at);
+        Time::earlier(self.seal_due(), retry_at)
     }
 
     /// Writes slots and commit index records that are due, and retries on a full disk.
     pub fn wake(&mut self, now: Time, out: &mut Vec<Output>) {
-        if let Some(full) = self.full.as_mut().filter(|full| full.retry_at.is_some_and(|at| at <= now)) {
+        if let Some(full) = self.disk_full.as_mut().filter(|full| full.retry_at.is_some_and(|at| at <= now)) {
             full.retry_at = None;
-            self.snapshots.removals_paused = false;
+            self.snapshots.are_removals_paused = false;
             self.proceed(now, out);
         }
         if self.seal_due().is_some_and(|due| due <= now) {
@@ -629,35 +629,36 @@ impl Journal {
     }
 
     fn seal_due(&self) -> Option<Time> {
-        self.lazy_since.filter(|_| self.has_deferred_writes()).map(|since| since + self.options.seal_idle)
+        self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + self.options.seal_idle)
     }
 
     /// Whether files may be created: the disk is not known to be full, or it is time for a retry.
     fn may_create(&self) -> bool {
-        self.full.is_none_or(|full| full.retry_at.is_none())
+        self.disk_full.is_none_or(|full| full.retry_at.is_none())
     }
 
     /// Records the driver's report that the disk has become unwritable, or writable again.
     pub fn set_blocked(&mut self, blocked: bool) {
-        self.blocked = blocked;
+        self.is_disk_blocked = blocked;
     }
 
     /// Whether new records cannot become durable until the driver unblocks the disk.
     pub fn is_blocked(&self) -> bool {
-        self.blocked && !self.is_volatile()
+        self.is_disk_blocked && !self.is_volatile()
     }
 
     /// When the disk was found full, if it still is.
     pub fn full_since(&self) -> Option<Time> {
-        self.full.map(|full| full.since)
+        self.disk_full.map(|full| full.since)
     }
 
     /// The start time of the oldest unfinished disk operation that the node is waiting for.
     pub fn waiting_since(&self) -> Option<Time> {
         // Retries on a full disk do not count as progress.
-        let creating_since = self.full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
+        let creating_since =
+            self.disk_full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
         let creation = creating_since.and_then(|creating_since| match self.stage {
-            WriterStage::Running | WriterStage::Naming { .. } => None,
+            WriterStage::Running | WriterStage::UpdatingIdentity { .. } => None,
             WriterStage::Rolling { since } => Some(creating_since.max(since)),
             WriterStage::Closed | WriterStage::Creating | WriterStage::Copying => Some(creating_since),
         });
@@ -674,8 +675,8 @@ impl Journal {
 
     /// Whether too many bytes are waiting for the disk. This is backpressure: callers must not append records that they
     /// can fetch again later.
-    pub fn is_behind(&self) -> bool {
-        self.backlog() > BACKLOG_MAX
+    pub fn is_backlogged(&self) -> bool {
+        self.backlog() > BACKLOG_BYTES_MAX
     }
 
     /// Bytes appended and not durable yet.
@@ -692,7 +693,7 @@ impl Journal {
     /// Whether slots or commit index records are waiting, and no round is in progress that would write them.
     fn has_deferred_writes(&self) -> bool {
         let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
-        waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
+        waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
     }
 
     /// The file of an operation in progress.

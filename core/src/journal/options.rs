@@ -44,7 +44,7 @@ impl JournalOptions {
     /// How long id slots wait while group commits continue. That is longer than on an idle journal, because a later
     /// group commit also proves that the earlier ones were durable, and because writing at two offsets slows a disk
     /// down.
-    pub(crate) fn seal_busy(&self) -> Span {
+    pub(crate) fn seal_delay_under_load(&self) -> Span {
         self.seal_idle.times(4)
     }
 }

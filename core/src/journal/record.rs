@@ -23,9 +23,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Size of a record's header in bytes.
-pub(super) const HEADER: usize = 96;
+pub(super) const HEADER_BYTES: usize = 96;
 /// Size of an id slot in bytes: a header padded with zeros, so that no slot crosses a disk block.
-pub(super) const SLOT: usize = 128;
+pub(super) const SLOT_BYTES: usize = 128;
 /// Records start at multiples of this many bytes.
 pub(super) const ALIGN: u64 = 8;
 
@@ -104,7 +104,7 @@ impl StoredRecord {
 
 /// The number of bytes that a record with `payload` bytes of payload occupies in the data area.
 pub(super) fn footprint(payload: u64) -> u64 {
-    (HEADER as u64 + payload).next_multiple_of(ALIGN)
+    (HEADER_BYTES as u64 + payload).next_multiple_of(ALIGN)
 }
 
 /// The kind of a record, as stored.
@@ -135,7 +135,7 @@ pub(super) struct Header {
     pub(super) ordinal: u32,
     pub(super) round_first: u32,
     pub(super) round_last: u32,
-    pub(super) before: u32,
+    pub(super) previous_records: u32,
     pub(super) length: u32,
     pub(super) promised: View,
     pub(super) kind: Kind,
@@ -175,9 +175,9 @@ impl Header {
         self
     }
 
-    /// Appends the [`HEADER`] bytes.
+    /// Appends the [`HEADER_BYTES`] bytes.
     pub(super) fn encode(&self, magic: [u8; 4], out: &mut Vec<u8>) {
-        let mut bytes = [0; HEADER];
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&magic);
         bytes[8..12].copy_from_slice(&self.length.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.ordinal.to_le_bytes());
@@ -186,7 +186,7 @@ impl Header {
         bytes[40..48].copy_from_slice(&self.offset.to_le_bytes());
         bytes[48..52].copy_from_slice(&self.round_first.to_le_bytes());
         bytes[52..56].copy_from_slice(&self.round_last.to_le_bytes());
-        bytes[56..60].copy_from_slice(&self.before.to_le_bytes());
+        bytes[56..60].copy_from_slice(&self.previous_records.to_le_bytes());
         bytes[60..64].copy_from_slice(&[
             self.kind as u8,
             self.view.node.0,
@@ -202,10 +202,10 @@ impl Header {
         out.extend_from_slice(&bytes);
     }
 
-    /// Decodes the header at the start of `bytes`. The caller must compare its segment and offset with where it was
-    /// read.
+    /// Decodes the header at the start of `bytes`. The caller must compare its segment and offset with where it
+    /// was read.
     pub(super) fn decode(magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
-        let bytes: &[u8; HEADER] = bytes.get(..HEADER)?.try_into().ok()?;
+        let bytes: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {
             return None;
         }
@@ -217,7 +217,7 @@ impl Header {
             offset: u64_at(bytes, 40),
             round_first: u32_at(bytes, 48),
             round_last: u32_at(bytes, 52),
-            before: u32_at(bytes, 56),
+            previous_records: u32_at(bytes, 56),
             kind: Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?,
             view: View { round: u64_at(bytes, 64), node: NodeId::try_from(bytes[61]).ok()? },
             promised: View { round: u64_at(bytes, 88), node: NodeId::try_from(bytes[62]).ok()? },
@@ -225,9 +225,9 @@ impl Header {
             index: Index(u64_at(bytes, 72)),
             digest: Digest(u64_at(bytes, 80)),
         };
-        let rounded = header.round_first <= header.ordinal && header.ordinal <= header.round_last;
-        let sized = header.kind.has_payload() || header.length == 0;
-        (rounded && sized && header.has_valid_index()).then_some(header)
+        let is_within_round = header.round_first <= header.ordinal && header.ordinal <= header.round_last;
+        let has_valid_length = header.kind.has_payload() || header.length == 0;
+        (is_within_round && has_valid_length && header.has_valid_index()).then_some(header)
     }
 
     /// Whether the index is in the valid range.
@@ -245,14 +245,14 @@ impl Header {
     }
 
     /// Whether `payload` belongs to this header.
-    pub(super) fn fits(&self, payload: &[u8]) -> bool {
+    pub(super) fn matches_payload(&self, payload: &[u8]) -> bool {
         !self.kind.has_payload() || Batch::matches_digest(payload, self.digest)
     }
 
     /// The record, if `payload` belongs to this header.
-    pub(super) fn item(&self, payload: Bytes) -> Option<StoredRecord> {
+    pub(super) fn with_payload(&self, payload: Bytes) -> Option<StoredRecord> {
         if !self.kind.has_payload() {
-            return Some(self.named());
+            return Some(self.without_payload());
         }
         let batch = Batch::decode(payload).ok().filter(|batch| batch.digest() == self.digest)?;
         Some(match self.kind {
@@ -262,7 +262,7 @@ impl Header {
     }
 
     /// The record without its payload. Only batches have a payload, so records of other kinds are complete.
-    pub(super) fn named(&self) -> StoredRecord {
+    pub(super) fn without_payload(&self) -> StoredRecord {
         let unknown = |committed| StoredRecord::Unknown {
             index: self.index,
             unknown: Unknown { view: self.view, digest: self.digest, committed },
@@ -295,21 +295,21 @@ impl Slot {
         if let Slot::Good(header) = self { Some(*header) } else { None }
     }
 
-    /// Decodes the [`SLOT`] bytes of an id slot. The caller must compare its ordinal and segment with where it was
-    /// read.
+    /// Decodes the [`SLOT_BYTES`] bytes of an id slot. The caller must compare its ordinal and segment with where it
+    /// was read.
     pub(super) fn decode(bytes: &[u8]) -> Slot {
         match Header::decode(SLOT_MAGIC, bytes) {
             Some(header) => Slot::Good(header),
-            None if *bytes == [0; SLOT] => Slot::Blank,
+            None if *bytes == [0; SLOT_BYTES] => Slot::Blank,
             None => Slot::Unreadable,
         }
     }
 }
 
-fn u32_at(bytes: &[u8; HEADER], at: usize) -> u32 {
+fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-fn u64_at(bytes: &[u8; HEADER], at: usize) -> u64 {
+fn u64_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

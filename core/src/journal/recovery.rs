@@ -8,11 +8,11 @@
 
 use super::{
     JournalError,
-    block::{BLOCK, Block},
+    block::{BLOCK_BYTES, Block},
     fold::Fold,
     image::Image,
-    record::{HEADER, Header, RECORD_MAGIC, SLOT, Slot, StoredRecord},
-    segment::{HEADERS, SegmentHeader, TABLE, slot_offset},
+    record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, Slot, StoredRecord},
+    segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, slot_offset},
 };
 use crate::{
     ids::{DiskNonce, Index, View},
@@ -52,9 +52,10 @@ enum Verdict {
     Loss,
 }
 
-/// The decision table. `later` is true if there is evidence of a write made after this record's round was durable.
-fn verdict(body: BodyState, seal: SlotState, later: bool) -> Verdict {
-    match (body, seal, later) {
+/// The decision table. `has_later_write` is true if there is evidence of a write made after this record's round
+/// was durable.
+fn verdict(body: BodyState, seal: SlotState, has_later_write: bool) -> Verdict {
+    match (body, seal, has_later_write) {
         (BodyState::Good, _, _) => Verdict::Keep,
         (BodyState::HeaderOnly | BodyState::Bad, SlotState::Good, _) => Verdict::Unknown,
         (BodyState::HeaderOnly | BodyState::Bad, SlotState::Blank, false) => Verdict::Torn,
@@ -73,7 +74,7 @@ pub(super) struct Tail {
     /// their slots, so they are copied to a fresh segment.
     pub(super) cut: u32,
     /// Number of records in the segment before the newest, if that is readable.
-    pub(super) before: Option<u32>,
+    pub(super) previous_records: Option<u32>,
     /// The surviving records from `cut` onward, in order.
     pub(super) items: Vec<StoredRecord>,
     /// The highest promise in any header or slot.
@@ -91,23 +92,24 @@ pub(super) fn read_log(
     (oldest, newest): (u64, u64),
     fold: &mut Fold,
 ) -> Result<Tail, JournalError> {
-    let mut tail = Tail { cut: 0, before: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
+    let mut tail =
+        Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
     let mut records = None;
     for segment in segments(files, oldest, newest) {
         let this = open_segment(disk, files, nonce, segment)?;
-        let mut end = End::Open;
+        let mut end = SegmentEnd::Open;
         if segment < newest {
             let next = open_segment(disk, files, nonce, segment + 1)?;
             let after = if segment + 1 < newest { open_segment(disk, files, nonce, segment + 2)? } else { None };
             end = end_of(disk, next.as_ref(), after.as_ref());
         }
-        (tail.cut, tail.before, tail.items) = (0, records, Vec::new());
+        (tail.cut, tail.previous_records, tail.items) = (0, records, Vec::new());
         tail.segments.push((segment, Index::ZERO));
         records = match this {
             Some(this) => Some(read_segment(disk, &this, end, fold, &mut tail)),
-            None if end == End::Exactly(0) => None,
+            None if end == SegmentEnd::Exactly(0) => None,
             None => {
-                fold.take((segment, 0), StoredRecord::Loss);
+                fold.replay((segment, 0), StoredRecord::Loss);
                 tail.items.push(StoredRecord::Loss);
                 None
             }
@@ -140,7 +142,7 @@ struct OpenSegment {
 
 /// The number of records in a segment, according to its successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum End {
+enum SegmentEnd {
     /// The segment has exactly this many records. All of them were durable and sealed before the successor was used.
     Exactly(u32),
     /// The number is unknown, but all records were durable and sealed.
@@ -157,11 +159,11 @@ fn open_segment(
     segment: u64,
 ) -> Result<Option<OpenSegment>, JournalError> {
     let file = FileId::Segment(segment);
-    let Some((_, length)) = files.iter().find(|(found, _)| *found == file) else { return Ok(None) };
+    let Some((_, length)) = files.iter().find(|(listed, _)| *listed == file) else { return Ok(None) };
     let mut bytes = Vec::new();
-    for copy in 0..HEADERS {
-        let mut image = Image::new(disk, file, (*length).min(TABLE));
-        if !image.read((copy * BLOCK) as u64, BLOCK as u64, &mut bytes) {
+    for copy in 0..HEADER_COPIES {
+        let mut image = Image::new(disk, file, (*length).min(TABLE_OFFSET));
+        if !image.read((copy * BLOCK_BYTES) as u64, BLOCK_BYTES as u64, &mut bytes) {
             continue;
         }
         match SegmentHeader::decode(&bytes) {
@@ -177,26 +179,26 @@ fn open_segment(
 }
 
 /// The number of records in a segment, as stated by the next segment or the one after that.
-fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> End {
+fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> SegmentEnd {
     let begin = |segment: &OpenSegment| segment.header.begin;
-    let Some(next) = next else { return End::Sealed };
+    let Some(next) = next else { return SegmentEnd::Sealed };
     let count = match begin(next) {
         Some(begin) => Some(begin.cut),
-        None => records_before(disk, next).or_else(|| after.and_then(begin)?.before),
+        None => records_before(disk, next).or_else(|| after.and_then(begin)?.previous_records),
     };
-    count.map_or(End::Sealed, End::Exactly)
+    count.map_or(SegmentEnd::Sealed, SegmentEnd::Exactly)
 }
 
 /// The number of records in the previous segment, as stated by the first readable record or slot of this one.
 fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32> {
-    let mut reader = SegmentReader::new(disk, segment, End::Open);
-    let first = reader.header_at(segment.header.data(), 0);
+    let mut reader = SegmentReader::new(disk, segment, SegmentEnd::Open);
+    let first = reader.header_at(segment.header.data_offset(), 0);
     let mut slots = 0..segment.header.records;
-    first.or_else(|| slots.find_map(|ordinal| reader.read_slot(ordinal).header())).map(|header| header.before)
+    first.or_else(|| slots.find_map(|ordinal| reader.read_slot(ordinal).header())).map(|header| header.previous_records)
 }
 
 /// Passes a segment's records to the fold, and keeps the newest of them in `tail`. Returns the number of records.
-fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: End, fold: &mut Fold, tail: &mut Tail) -> u32 {
+fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: SegmentEnd, fold: &mut Fold, tail: &mut Tail) -> u32 {
     let segment = this.header.segment;
     let mut kept = Vec::new();
     let mut reader = SegmentReader::new(disk, this, end);
@@ -206,10 +208,10 @@ fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: End, fold: &mu
         if this.header.begin.is_some_and(|begin| ordinal == begin.copies) {
             fold.begin_incarnation((segment, ordinal));
         }
-        if end == End::Open {
+        if end == SegmentEnd::Open {
             kept.push((ordinal, item.clone()));
         }
-        fold.take((segment, ordinal), item);
+        fold.replay((segment, ordinal), item);
     });
     if let Some(begin) = this.header.begin {
         fold.begin_incarnation((segment, begin.copies));
@@ -217,22 +219,22 @@ fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: End, fold: &mu
     tail.cut = reader.last_seal;
     tail.items.extend(kept.into_iter().filter(|(ordinal, _)| *ordinal >= tail.cut).map(|(_, item)| item));
     tail.promised = tail.promised.max(this.header.promised).max(reader.promised);
-    tail.segments.last_mut().expect("the segment at hand").1 = highest;
+    tail.segments.last_mut().expect("the caller has added this segment").1 = highest;
     records
 }
 
 struct SegmentReader<'a> {
     image: Image<'a>,
     header: &'a SegmentHeader,
-    end: End,
+    end: SegmentEnd,
     /// The id table up to its last written slot.
     slots: Vec<Slot>,
     /// Every record below this ordinal is known to have been durable.
-    durable: u32,
+    durable_records: u32,
     /// End of the last record located so far.
-    reached: u64,
+    located_end: u64,
     /// Records found by searching beyond a gap, if that was necessary.
-    found: Option<BTreeMap<u32, Header>>,
+    search_results: Option<BTreeMap<u32, Header>>,
     /// The ordinal of the first record of the newest seal that has a readable slot. Every earlier record is durable and
     /// sealed.
     last_seal: u32,
@@ -241,20 +243,20 @@ struct SegmentReader<'a> {
 }
 
 impl<'a> SegmentReader<'a> {
-    fn new(disk: &'a mut dyn ReadDisk, segment: &'a OpenSegment, end: End) -> Self {
+    fn new(disk: &'a mut dyn ReadDisk, segment: &'a OpenSegment, end: SegmentEnd) -> Self {
         let header = &segment.header;
         Self {
             image: Image::new(disk, FileId::Segment(header.segment), segment.length),
             header,
             end,
             slots: Vec::new(),
-            durable: match end {
-                End::Exactly(records) => records,
-                End::Sealed => 0,
-                End::Open => header.begin.map_or(0, |begin| begin.copies),
+            durable_records: match end {
+                SegmentEnd::Exactly(records) => records,
+                SegmentEnd::Sealed => 0,
+                SegmentEnd::Open => header.begin.map_or(0, |begin| begin.copies),
             },
-            reached: header.data(),
-            found: None,
+            located_end: header.data_offset(),
+            search_results: None,
             last_seal: 0,
             promised: View::ZERO,
             buffer: Vec::new(),
@@ -265,13 +267,13 @@ impl<'a> SegmentReader<'a> {
     /// log ends.
     fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord)) -> u32 {
         let count = match self.end {
-            End::Exactly(records) => records.min(self.header.records),
-            End::Sealed | End::Open => self.header.records,
+            SegmentEnd::Exactly(records) => records.min(self.header.records),
+            SegmentEnd::Sealed | SegmentEnd::Open => self.header.records,
         };
         // A truncated file has no records beyond its end. A single loss represents all the missing ones.
-        let limit = count.min(u32::try_from(self.image.length() / SLOT as u64).unwrap_or(u32::MAX));
+        let limit = count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX));
         self.read_table(limit);
-        let mut next = Some(self.header.data());
+        let mut next = Some(self.header.data_offset());
         for ordinal in 0..limit {
             let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
             let header = self.locate(ordinal, next, slot);
@@ -282,16 +284,16 @@ impl<'a> SegmentReader<'a> {
                 (None, _) => BodyState::Bad,
             };
             // Only a record without a slot needs this test, which may search the whole file.
-            let later = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
+            let has_later_write = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
             let known = header.or(slot.header());
-            match (verdict(body, SlotState::of(slot), later), item, known) {
+            match (verdict(body, SlotState::of(slot), has_later_write), item, known) {
                 (Verdict::Keep, Some(item), _) => keep(ordinal, item),
-                (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.named()),
+                (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.without_payload()),
                 (Verdict::Torn, ..) => return ordinal,
                 _ => keep(ordinal, StoredRecord::Loss),
             }
             next = known.map(|known| known.end());
-            self.reached = self.reached.max(next.unwrap_or(0));
+            self.located_end = self.located_end.max(next.unwrap_or(0));
         }
         count
     }
@@ -306,15 +308,15 @@ impl<'a> SegmentReader<'a> {
             self.slots.push(slot);
             if let Some(header) = slot.header() {
                 // Slots are written only once their records and all earlier seals are durable.
-                self.durable = self.durable.max(header.round_last.saturating_add(1));
+                self.durable_records = self.durable_records.max(header.round_last.saturating_add(1));
                 self.last_seal = self.last_seal.max(header.round_first);
-                self.note(&header);
+                self.record_evidence(&header);
             }
         }
     }
 
     fn read_slot(&mut self, ordinal: u32) -> Slot {
-        if !self.image.read(slot_offset(ordinal), SLOT as u64, &mut self.buffer) {
+        if !self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut self.buffer) {
             return Slot::Unreadable;
         }
         match Slot::decode(&self.buffer) {
@@ -337,12 +339,12 @@ impl<'a> SegmentReader<'a> {
 
     fn header_at(&mut self, offset: u64, ordinal: u32) -> Option<Header> {
         let header = self.any_header_at(offset).filter(|header| header.ordinal == ordinal)?;
-        self.note(&header);
+        self.record_evidence(&header);
         Some(header)
     }
 
     fn any_header_at(&mut self, offset: u64) -> Option<Header> {
-        if !self.image.read(offset, HEADER as u64, &mut self.buffer) {
+        if !self.image.read(offset, HEADER_BYTES as u64, &mut self.buffer) {
             return None;
         }
         let header = Header::decode(RECORD_MAGIC, &self.buffer)?;
@@ -361,42 +363,42 @@ impl<'a> SegmentReader<'a> {
     /// The record, if its payload is readable and matches.
     fn read_record(&mut self, header: &Header) -> Option<StoredRecord> {
         let mut payload = Vec::new();
-        let readable = self.image.read(header.offset + HEADER as u64, u64::from(header.length), &mut payload);
-        if readable { header.item(payload.into()) } else { None }
+        let readable = self.image.read(header.offset + HEADER_BYTES as u64, u64::from(header.length), &mut payload);
+        if readable { header.with_payload(payload.into()) } else { None }
     }
 
     /// Whether there is evidence of a write that happens only once this record is durable.
     fn was_durable(&mut self, ordinal: u32) -> bool {
-        if ordinal >= self.durable {
+        if ordinal >= self.durable_records {
             self.search();
         }
-        ordinal < self.durable
+        ordinal < self.durable_records
     }
 
     /// Searches for records after a damaged header, where record lengths no longer lead to the next record.
     fn search(&mut self) -> &BTreeMap<u32, Header> {
-        if self.found.is_none() {
-            let mut found = BTreeMap::new();
-            let mut from = self.reached;
+        if self.search_results.is_none() {
+            let mut search_results = BTreeMap::new();
+            let mut from = self.located_end;
             while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
                 from = offset + 1;
                 if let Some(header) = self.any_header_at(offset) {
-                    self.note(&header);
-                    found.insert(header.ordinal, header);
+                    self.record_evidence(&header);
+                    search_results.insert(header.ordinal, header);
                 }
             }
-            self.found = Some(found);
+            self.search_results = Some(search_results);
         }
-        self.found.get_or_insert_default()
+        self.search_results.get_or_insert_default()
     }
 
-    fn note(&mut self, header: &Header) {
+    fn record_evidence(&mut self, header: &Header) {
         // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
         let durable = match self.end {
-            End::Sealed => header.round_last.saturating_add(1),
-            End::Exactly(_) | End::Open => header.round_first,
+            SegmentEnd::Sealed => header.round_last.saturating_add(1),
+            SegmentEnd::Exactly(_) | SegmentEnd::Open => header.round_first,
         };
-        self.durable = self.durable.max(durable);
+        self.durable_records = self.durable_records.max(durable);
         self.promised = self.promised.max(header.promised);
     }
 }

@@ -11,7 +11,7 @@
 
 use super::{
     JournalError,
-    block::{self, BLOCK, Block},
+    block::{self, BLOCK_BYTES, Block},
     identity::{self, FILE_BYTES, choose},
 };
 use crate::{
@@ -23,52 +23,52 @@ use alloc::vec::Vec;
 const MAGIC: [u8; 4] = *b"ioSl";
 
 /// Returns the operation that seals a disk, or `None` if it is sealed already. The disk's member must be down.
-/// `written` is when the disk was last written, in nanoseconds since 1970, if that is known.
-pub fn seal(disk: &mut dyn ReadDisk, written: Option<u64>) -> Result<Option<DiskAction>, JournalError> {
-    let mut image = identity::read(disk).map_err(JournalError::Identity)?;
+/// `last_write_unix_ns` is when the disk was last written, in nanoseconds since 1970, if that is known.
+pub fn seal(disk: &mut dyn ReadDisk, last_write_unix_ns: Option<u64>) -> Result<Option<DiskAction>, JournalError> {
+    let mut image = identity::read(disk).map_err(JournalError::IdentityReadFailed)?;
     if is_sealed(&image) {
         return Ok(None);
     }
     // A retired disk is an old copy that lacks later votes, so recovery must not use it.
-    if choose(&image)?.stored.identity.incarnation == Incarnation::LAST {
+    if choose(&image)?.stored.identity.incarnation == Incarnation::RETIRED {
         return Err(JournalError::Retired);
     }
     replace_magic(&mut image, identity::MAGIC, MAGIC);
     image.resize(FILE_BYTES as usize, 0);
-    image.extend_from_slice(&block::encode(MAGIC, &written));
+    image.extend_from_slice(&block::encode(MAGIC, &last_write_unix_ns));
     Ok(Some(DiskAction::Create { file: FileId::Identity, size: image.len() as u64, head: image.into() }))
 }
 
 /// Whether this is the content of a sealed identity file.
 pub(super) fn is_sealed(image: &[u8]) -> bool {
-    image.chunks(BLOCK).any(|slot| slot.starts_with(&MAGIC))
+    image.chunks(BLOCK_BYTES).any(|slot| slot.starts_with(&MAGIC))
 }
 
 fn replace_magic(image: &mut [u8], old: [u8; 4], new: [u8; 4]) {
-    for slot in image.chunks_mut(BLOCK).filter(|slot| slot.starts_with(&old)) {
+    for slot in image.chunks_mut(BLOCK_BYTES).filter(|slot| slot.starts_with(&old)) {
         slot[..4].copy_from_slice(&new);
     }
 }
 
 /// Reads a disk as it was before it was sealed. A disk without a seal is read unchanged.
-pub struct Unsealed<'d> {
+pub struct UnsealedDisk<'d> {
     disk: &'d mut dyn ReadDisk,
     /// The identity file with the seal removed; `None` if the disk is not sealed.
     identity: Option<Vec<u8>>,
-    written: Option<u64>,
+    last_write_unix_ns: Option<u64>,
 }
 
-impl<'d> Unsealed<'d> {
+impl<'d> UnsealedDisk<'d> {
     pub fn new(disk: &'d mut dyn ReadDisk) -> Self {
-        let (mut identity, mut written) = (identity::read(disk).ok().filter(|image| is_sealed(image)), None);
+        let (mut identity, mut last_write_unix_ns) = (identity::read(disk).ok().filter(|image| is_sealed(image)), None);
         if let Some(image) = &mut identity {
             replace_magic(image, MAGIC, identity::MAGIC);
-            let time_block = disk.read(FileId::Identity, FILE_BYTES, BLOCK).unwrap_or_default();
+            let time_block = disk.read(FileId::Identity, FILE_BYTES, BLOCK_BYTES).unwrap_or_default();
             if let Block::Good(time) = block::decode(MAGIC, &time_block) {
-                written = time;
+                last_write_unix_ns = time;
             }
         }
-        Self { disk, identity, written }
+        Self { disk, identity, last_write_unix_ns }
     }
 
     pub fn is_sealed(&self) -> bool {
@@ -76,12 +76,12 @@ impl<'d> Unsealed<'d> {
     }
 
     /// When the disk was last written, in nanoseconds since 1970, if its seal records that.
-    pub fn written(&self) -> Option<u64> {
-        self.written
+    pub fn last_write_unix_ns(&self) -> Option<u64> {
+        self.last_write_unix_ns
     }
 }
 
-impl ReadDisk for Unsealed<'_> {
+impl ReadDisk for UnsealedDisk<'_> {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let mut files = self.disk.files()?;
         for (_, length) in files.iter_mut().filter(|(file, _)| self.identity.is_some() && *file == FileId::Identity) {

@@ -8,8 +8,8 @@
 //! that one flipped bit does not lose every record of the segment.
 
 use super::{
-    block::{self, BLOCK, Block},
-    record::SLOT,
+    block::{self, BLOCK_BYTES, Block},
+    record::SLOT_BYTES,
 };
 use crate::{
     ids::{DiskNonce, Incarnation, NodeId, View},
@@ -21,28 +21,28 @@ use serde::{Deserialize, Serialize};
 
 const MAGIC: [u8; 4] = *b"ioSg";
 /// Number of copies of the header at the start of a segment.
-pub(super) const HEADERS: usize = 2;
+pub(super) const HEADER_COPIES: usize = 2;
 /// Offset of the id table.
-pub(super) const TABLE: u64 = (HEADERS * BLOCK) as u64;
+pub(super) const TABLE_OFFSET: u64 = (HEADER_COPIES * BLOCK_BYTES) as u64;
 
 /// The minimum size in bytes of a segment with room for `records` records.
 pub fn segment_bytes_min(records: u32) -> u64 {
-    data_offset(records) + BLOCK as u64
+    data_offset(records) + BLOCK_BYTES as u64
 }
 
 /// Offset of the data area in a segment with room for `records` records.
 pub(super) fn data_offset(records: u32) -> u64 {
-    TABLE + (u64::from(records) * SLOT as u64).next_multiple_of(BLOCK as u64)
+    TABLE_OFFSET + (u64::from(records) * SLOT_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)
 }
 
 /// Offset of a record's id slot.
 pub(super) fn slot_offset(ordinal: u32) -> u64 {
-    TABLE + u64::from(ordinal) * SLOT as u64
+    TABLE_OFFSET + u64::from(ordinal) * SLOT_BYTES as u64
 }
 
 /// The segment number in the file's header, or 0 if neither copy of the header is readable.
 pub(super) fn number_of(bytes: &[u8]) -> u64 {
-    let copies = bytes.chunks_exact(BLOCK).take(HEADERS).map(SegmentHeader::decode);
+    let copies = bytes.chunks_exact(BLOCK_BYTES).take(HEADER_COPIES).map(SegmentHeader::decode);
     copies
         .filter_map(|copy| if let Block::Good(header) = copy { Some(header.segment) } else { None })
         .max()
@@ -64,18 +64,18 @@ pub(super) struct SegmentHeader {
     /// Size of the file in bytes.
     pub(super) size: u64,
     /// Set in the first segment of an incarnation.
-    pub(super) begin: Option<Begin>,
+    pub(super) begin: Option<IncarnationStart>,
 }
 
 /// How the first segment of an incarnation continues the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Begin {
+pub(super) struct IncarnationStart {
     /// Records of the previous segment from this ordinal on are replaced by this segment.
     pub(super) cut: u32,
     /// Number of records in the segment before the previous one, in case the previous one has no record that states
     /// this number.
-    pub(super) before: Option<u32>,
-    /// Number of records that were copied here, with their slots, before the identity named this segment.
+    pub(super) previous_records: Option<u32>,
+    /// Number of records that were copied here, with their slots, before the identity listed this segment.
     pub(super) copies: u32,
 }
 
@@ -97,7 +97,7 @@ impl SegmentHeader {
     }
 
     /// Offset of its data area.
-    pub(super) fn data(&self) -> u64 {
+    pub(super) fn data_offset(&self) -> u64 {
         data_offset(self.records)
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots on disk: written to a separate file in blocks, and valid only once the identity names them.
+//! Snapshots on disk: written to a separate file in blocks, and valid only once the identity lists them.
 //!
 //! ```text
 //! snap/<index>.snap   header    block 0          block 1          ...
@@ -8,7 +8,7 @@
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
 //! all blocks. That is better than a seal in the file itself, or a rename, because the identity has six copies and
 //! survives the corruption of four, so a damaged snapshot is never mistaken for an unfinished one. The same write that
-//! makes the snapshot valid also names the oldest segment still needed. Before that write the file is a leftover that
+//! makes the snapshot valid also lists the oldest segment still needed. Before that write the file is a leftover that
 //! the next opening removes; after it, older segments are removed or reused. So a crash between any two disk operations
 //! leaves either the old log, or the snapshot and the log after it.
 //!
@@ -23,7 +23,7 @@
 //! the member has no snapshot until the new one is complete. So a read error alone does not count as damage: it may be
 //! transient.
 
-use super::{Identity, Journal, block::BLOCK};
+use super::{Identity, Journal, block::BLOCK_BYTES};
 use crate::{
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
@@ -39,7 +39,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: [u8; 4] = *b"ioSn";
 /// Size in bytes of the header that precedes the data of each block.
-const FRAME: usize = 16;
+const FRAME_HEADER_BYTES: usize = 16;
 /// Maximum number of block reads in progress: one for every peer of the largest cluster.
 pub const READS_MAX: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
@@ -82,9 +82,9 @@ pub(super) struct Draft {
     /// The write in progress.
     op: Option<OpId>,
     /// The number of the identity change that seals the snapshot.
-    sealing: Option<u64>,
+    seal_change: Option<u64>,
     /// The file of the previous snapshot.
-    replaces: Option<FileId>,
+    replaced_file: Option<FileId>,
 }
 
 impl Draft {
@@ -99,8 +99,8 @@ impl Draft {
         let seal = SnapshotSeal { index, state_hash, block, length: 0, checksum: 0 };
         let header = Header { node: identity.node, nonce: identity.nonce, index, block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
-        let create = DiskAction::Create { file: file_of(&seal), size: BLOCK as u64, head };
-        (Self { seal, blocks: 0, op, sealing: None, replaces: None }, create)
+        let create = DiskAction::Create { file: file_of(&seal), size: BLOCK_BYTES as u64, head };
+        (Self { seal, blocks: 0, op, seal_change: None, replaced_file: None }, create)
     }
 
     /// Adds a block to the seal, and returns the operation that writes it.
@@ -129,10 +129,10 @@ pub(super) struct Snapshots {
     /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) sealed: Option<SnapshotSeal>,
     /// Set when a draft is abandoned because the disk is full, and cleared when the caller has seen that.
-    pub(super) lost_draft: bool,
+    pub(super) has_abandoned_draft: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
-    pub(super) removals_paused: bool,
+    pub(super) are_removals_paused: bool,
     /// Operations in progress on files that are no longer needed.
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
@@ -140,7 +140,7 @@ pub(super) struct Snapshots {
     /// Block reads in progress.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
     /// Finished block reads that the caller has not taken yet.
-    pub(super) read: VecDeque<(SnapshotSeal, u64, BlockRead)>,
+    pub(super) finished_reads: VecDeque<(SnapshotSeal, u64, BlockRead)>,
     /// The number of read errors in a row, by snapshot index and block number.
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
@@ -150,17 +150,16 @@ pub(super) struct Snapshots {
     /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
     /// Whether the log has lost records that are not repaired yet.
-    pub(super) loss: Loss,
+    pub(super) loss: LossStatus,
 }
 
 /// The repair status of the losses found when the journal was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Loss {
+pub(super) enum LossStatus {
     /// No record was lost.
     #[default]
     None,
-    /// Not repaired yet.
-    Open,
+    Unrepaired,
     /// The losses are repaired, and this is the record number of the `Whole` record.
     Repaired(u64),
 }
@@ -188,7 +187,7 @@ impl Snapshots {
             }
             DiskResult::Done | DiskResult::Failed(_) => BlockRead::Damaged,
         };
-        self.read.push_back((seal, number, read));
+        self.finished_reads.push_back((seal, number, read));
         true
     }
 
@@ -197,7 +196,7 @@ impl Snapshots {
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
             self.to_remove.push_back(file_of(&draft.seal));
-            self.lost_draft = true;
+            self.has_abandoned_draft = true;
             return true;
         }
         let Some(position) = self.obsolete_ops.iter().position(|(obsolete_op, _)| *obsolete_op == op) else {
@@ -207,7 +206,7 @@ impl Snapshots {
         if !self.to_remove.contains(&file) {
             // The removal itself failed: some file systems need space even for that.
             self.to_remove.push_back(file);
-            self.removals_paused = true;
+            self.are_removals_paused = true;
         }
         true
     }
@@ -249,13 +248,13 @@ impl Journal {
     // ---- Writing.
 
     /// Whether snapshots can be written now.
-    pub fn keeps_snapshots(&self) -> bool {
+    pub fn can_write_snapshots(&self) -> bool {
         !self.is_volatile() && self.ready() && self.may_create()
     }
 
     /// Whether a snapshot was abandoned because the disk is full. Each abandoned snapshot is reported once.
-    pub fn take_lost_draft(&mut self) -> bool {
-        core::mem::take(&mut self.snapshots.lost_draft)
+    pub fn take_abandoned_draft(&mut self) -> bool {
+        core::mem::take(&mut self.snapshots.has_abandoned_draft)
     }
 
     /// The valid snapshot, unless it is damaged.
@@ -264,17 +263,17 @@ impl Journal {
     }
 
     /// The index of the snapshot that is being written.
-    pub fn drafting(&self) -> Option<Index> {
+    pub fn draft_index(&self) -> Option<Index> {
         self.snapshots.draft.as_ref().map(|draft| draft.seal.index)
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
     /// A valid snapshot is never overwritten while it is readable.
     pub fn draft_snapshot(&mut self, index: Index, state_hash: u64, block: u32, out: &mut Vec<Output>) {
-        assert!(self.keeps_snapshots(), "a journal that writes nothing, or has no room, has no new snapshots");
+        assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");
-        let named = self.identity.stored.snapshot;
-        assert!(named.is_none_or(|seal| seal.index <= index), "the identity names no newer snapshot");
+        let stored_seal = self.identity.stored.snapshot;
+        assert!(stored_seal.is_none_or(|seal| seal.index <= index), "the identity refers to no newer snapshot");
         self.abandon_snapshot(out);
         let op = self.next_op();
         let (draft, create) = Draft::begin(self.identity(), index, state_hash, block, Some(op));
@@ -286,7 +285,7 @@ impl Journal {
 
     /// Whether the snapshot being written is ready for its next block, or for its seal.
     pub fn wants_block(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.sealing.is_none())
+        self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.seal_change.is_none())
     }
 
     /// The seal for the part written so far.
@@ -298,35 +297,35 @@ impl Journal {
     pub fn write_block(&mut self, data: &[u8], out: &mut Vec<Output>) {
         assert!(self.wants_block(), "one block at a time");
         let op = self.next_op();
-        let draft = self.snapshots.draft.as_mut().expect("just seen");
+        let draft = self.snapshots.draft.as_mut().expect("checked above");
         out.push(Output::Disk { op, action: draft.append(data) });
         draft.op = Some(op);
     }
 
-    /// Seals the snapshot: it becomes valid once the identity that names it is durable. All its blocks are already
+    /// Seals the snapshot: it becomes valid once the identity that lists it is durable. All its blocks are already
     /// durable.
     pub fn seal_snapshot(&mut self) {
         assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
         let current = self.current_segment();
         let losses_are_repaired = match self.snapshots.loss {
-            Loss::None => true,
-            Loss::Open => false,
-            Loss::Repaired(record) => self.synced >= record,
+            LossStatus::None => true,
+            LossStatus::Unrepaired => false,
+            LossStatus::Repaired(record) => self.synced >= record,
         };
-        let draft = self.snapshots.draft.as_mut().expect("just seen");
+        let draft = self.snapshots.draft.as_mut().expect("checked above");
         let seal = draft.seal;
         let before = self.identity.stored.snapshot.replace(seal);
-        draft.replaces = before.map(|before| file_of(&before)).filter(|file| *file != file_of(&seal));
-        draft.sealing = Some(self.identity.changed());
+        draft.replaced_file = before.map(|before| file_of(&before)).filter(|file| *file != file_of(&seal));
+        draft.seal_change = Some(self.identity.record_change());
         if losses_are_repaired {
             let oldest = self.snapshots.oldest_above(seal.index, current);
-            self.identity.stored.oldest = oldest.max(self.identity.stored.oldest);
+            self.identity.stored.oldest_segment = oldest.max(self.identity.stored.oldest_segment);
         }
     }
 
     /// Abandons the snapshot being written. Its sealing must not have begun.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
-        let Some(draft) = self.snapshots.draft.take_if(|draft| draft.sealing.is_none()) else {
+        let Some(draft) = self.snapshots.draft.take_if(|draft| draft.seal_change.is_none()) else {
             assert!(self.snapshots.draft.is_none(), "a snapshot that is being sealed is not given up");
             return;
         };
@@ -338,7 +337,7 @@ impl Journal {
 
     /// Whether a snapshot is being sealed.
     pub fn is_sealing(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.sealing.is_some())
+        self.snapshots.draft.as_ref().is_some_and(|draft| draft.seal_change.is_some())
     }
 
     /// The snapshot that has just become valid. Each snapshot is returned only once.
@@ -348,31 +347,31 @@ impl Journal {
 
     /// Makes the draft the current snapshot once its seal is durable, and removes obsolete files.
     pub(super) fn proceed_with_snapshot(&mut self, out: &mut Vec<Output>) {
-        let sealing = self.snapshots.draft.as_ref().and_then(|draft| draft.sealing);
-        if sealing.is_some_and(|change| self.identity.is_durable(change)) {
-            let draft = self.snapshots.draft.take().expect("just seen");
+        let seal_change = self.snapshots.draft.as_ref().and_then(|draft| draft.seal_change);
+        if seal_change.is_some_and(|change| self.identity.is_durable(change)) {
+            let draft = self.snapshots.draft.take().expect("checked above");
             self.clear_disk_full();
             self.snapshots.current = Some(draft.seal);
             self.snapshots.sealed = Some(draft.seal);
             self.snapshots.read_errors.clear();
-            let oldest = self.identity.stored.oldest;
+            let oldest = self.identity.stored.oldest_segment;
             let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
             let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
             self.snapshots.release_segments(segments);
-            self.snapshots.to_remove.extend(draft.replaces);
+            self.snapshots.to_remove.extend(draft.replaced_file);
         }
         self.remove_obsolete(out);
     }
 
     /// A file was created or sealed, so the disk is not full any more.
     pub(super) fn clear_disk_full(&mut self) {
-        self.full = None;
-        self.snapshots.removals_paused = false;
+        self.disk_full = None;
+        self.snapshots.are_removals_paused = false;
     }
 
     /// Removes obsolete files, one at a time.
     fn remove_obsolete(&mut self, out: &mut Vec<Output>) {
-        if !self.ready() || !self.snapshots.obsolete_ops.is_empty() || self.snapshots.removals_paused {
+        if !self.ready() || !self.snapshots.obsolete_ops.is_empty() || self.snapshots.are_removals_paused {
             return;
         }
         if let Some(file) = self.snapshots.to_remove.pop_front() {
@@ -392,7 +391,7 @@ impl Journal {
             return false;
         }
         let op = self.next_op();
-        let (offset, length) = (offset_of(&seal, number), (FRAME + seal.bytes_of(number)) as u64);
+        let (offset, length) = (offset_of(&seal, number), (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64);
         out.push(Output::Disk { op, action: DiskAction::Read { file: file_of(&seal), offset, length } });
         self.snapshots.reads.push((op, seal, number));
         true
@@ -400,7 +399,7 @@ impl Journal {
 
     /// Takes the next finished block read: the snapshot, the block's number, and the result.
     pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, BlockRead)> {
-        self.snapshots.read.pop_front()
+        self.snapshots.finished_reads.pop_front()
     }
 
     /// Marks a snapshot as damaged, so that it is no longer offered to peers.
@@ -414,12 +413,12 @@ pub(super) fn file_of(seal: &SnapshotSeal) -> FileId {
 }
 
 fn offset_of(seal: &SnapshotSeal, number: u64) -> u64 {
-    BLOCK as u64 + number * (FRAME as u64 + u64::from(seal.block))
+    BLOCK_BYTES as u64 + number * (FRAME_HEADER_BYTES as u64 + u64::from(seal.block))
 }
 
 /// Adds the header that identifies a block.
 fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
-    let mut bytes = Vec::with_capacity(FRAME + data.len());
+    let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES + data.len());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&(number as u32).to_le_bytes());
     bytes.extend_from_slice(&seal.index.0.to_le_bytes());
@@ -431,22 +430,26 @@ fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
 
 /// The content of a block, if the block is undamaged and has the expected number and index.
 fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
-    let whole = bytes.len() == FRAME + seal.bytes_of(number)
+    let is_intact = bytes.len() == FRAME_HEADER_BYTES + seal.bytes_of(number)
         && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
         && bytes[4..8] == (number as u32).to_le_bytes()
         && bytes[8..16] == seal.index.0.to_le_bytes();
-    whole.then(|| bytes.slice(FRAME..))
+    is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))
 }
 
-/// Reads a whole snapshot and passes each block to `take`. Returns whether every block is valid and accepted by `take`.
-pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, seal: &SnapshotSeal, take: &mut dyn FnMut(&[u8]) -> bool) -> bool {
+/// Reads a whole snapshot and passes each block to `consume`. Returns whether every block is valid and accepted.
+pub(super) fn read_snapshot(
+    disk: &mut dyn ReadDisk,
+    seal: &SnapshotSeal,
+    consume: &mut dyn FnMut(&[u8]) -> bool,
+) -> bool {
     let mut sum = 0;
     for number in 0..seal.blocks() {
-        let length = FRAME + seal.bytes_of(number);
+        let length = FRAME_HEADER_BYTES + seal.bytes_of(number);
         let read: Result<Vec<u8>, DiskError> = disk.read(file_of(seal), offset_of(seal, number), length);
         let Some(block) = read.ok().and_then(|bytes| unframe(seal, number, &Bytes::from(bytes))) else { return false };
         sum = checksum(sum, &block);
-        if !take(&block) {
+        if !consume(&block) {
             return false;
         }
     }
@@ -464,7 +467,7 @@ mod tests {
         let mut read = |number, result: &DiskResult| {
             snapshots.reads.push((OpId(1), seal, number));
             assert!(snapshots.complete_read(OpId(1), result));
-            snapshots.read.pop_front().unwrap().2
+            snapshots.finished_reads.pop_front().unwrap().2
         };
         let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&seal, 0, &[7; 64])));
         for number in [0, 0, 1, 1] {
@@ -473,6 +476,6 @@ mod tests {
         assert_eq!(read(0, &first), BlockRead::Done(Bytes::from_static(&[7; 64])));
         assert_eq!(read(0, &error), BlockRead::Failed, "a success resets the count");
         assert_eq!(read(1, &error), BlockRead::Damaged);
-        assert_eq!(read(0, &DiskResult::Read(Bytes::from_static(&[0; FRAME + 64]))), BlockRead::Damaged);
+        assert_eq!(read(0, &DiskResult::Read(Bytes::from_static(&[0; FRAME_HEADER_BYTES + 64]))), BlockRead::Damaged);
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     Journal,
-    record::{ALIGN, HEADER, Header, Kind, RECORD_MAGIC, SLOT, SLOT_MAGIC, StoredRecord, footprint},
-    segment::{Begin, SegmentHeader, geometry, slot_offset},
+    record::{ALIGN, HEADER_BYTES, Header, Kind, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC, StoredRecord, footprint},
+    segment::{IncarnationStart, SegmentHeader, geometry, slot_offset},
 };
 use crate::{
     ids::{Digest, Index, OpId, View},
@@ -15,25 +15,25 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Payloads of at least this many bytes are written from their own buffer; smaller ones are copied into a common one.
-const BY_REFERENCE: usize = 4096;
+const ZERO_COPY_BYTES_MIN: usize = 4096;
 /// Once this many slots are pending, the next round writes them. That many slots fill four disk blocks.
-const UNSEALED_MAX: usize = 128;
+const PENDING_SLOTS_MAX: usize = 128;
 
 /// The state of the journal's segments.
 ///
 /// ```text
-/// Closed -> Creating -> Copying -> Naming -> Running -> Rolling -> Naming -> Running ...
+/// Closed -> Creating -> Copying -> UpdatingIdentity -> Running -> Rolling -> UpdatingIdentity -> Running ...
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriterStage {
     /// The disk has been read, and nothing is written yet.
     Closed,
-    /// The fresh segment of this incarnation is being created.
+    /// The first segment of this incarnation is being created.
     Creating,
-    /// The records recovered from the last seal onwards are being copied into the fresh segment.
+    /// The records recovered from the last seal onwards are being copied into the initial segment.
     Copying,
     /// The identity is being updated to point to the new segment. `change` is the number of that identity change.
-    Naming { change: u64 },
+    UpdatingIdentity { change: u64 },
     /// Rounds are written as records arrive.
     Running,
     /// The segment is full. Its last round is being sealed, and the next segment is needed.
@@ -47,11 +47,11 @@ pub(super) struct Segment {
     records: u32,
     size: u64,
     /// Number of valid records in the previous segment.
-    before: u32,
+    previous_records: u32,
     next_ordinal: u32,
     next_offset: u64,
     /// The highest index in any of its records.
-    highest: Index,
+    highest_index: Index,
 }
 
 /// A segment file that is being created.
@@ -73,14 +73,14 @@ pub(super) struct Round {
     /// Number of appended records that become durable with this write.
     records: u64,
     /// Number of records that are sealed once this write completes.
-    seals: u64,
+    sealed_records: u64,
     bytes: usize,
     /// The headers of the records in this write, to be written as slots later.
     headers: Vec<Header>,
 }
 
 /// One disk write under construction. Small pieces share a buffer, large payloads are written from their own buffers.
-struct Pieces {
+struct WriteBuilder {
     buffer: Vec<u8>,
     /// Offset in the file, and its content.
     pieces: Vec<(u64, Piece)>,
@@ -88,7 +88,7 @@ struct Pieces {
 
 enum Piece {
     Buffered { from: usize, to: usize },
-    Whole(Bytes),
+    ZeroCopy(Bytes),
 }
 
 impl Creation {
@@ -109,10 +109,10 @@ impl Segment {
             number: header.segment,
             records: header.records,
             size: header.size,
-            before: header.begin.map_or(0, |begin| begin.cut),
+            previous_records: header.begin.map_or(0, |begin| begin.cut),
             next_ordinal: 0,
-            next_offset: header.data(),
-            highest: Index::ZERO,
+            next_offset: header.data_offset(),
+            highest_index: Index::ZERO,
         }
     }
 
@@ -122,10 +122,10 @@ impl Segment {
 
     /// Whether to create the next segment now.
     fn is_half_full(&self) -> bool {
-        self.next_ordinal >= self.records / 2 || self.next_offset >= self.size / 2 + self.data() / 2
+        self.next_ordinal >= self.records / 2 || self.next_offset >= self.size / 2 + self.data_offset() / 2
     }
 
-    fn data(&self) -> u64 {
+    fn data_offset(&self) -> u64 {
         super::segment::data_offset(self.records)
     }
 }
@@ -136,35 +136,35 @@ impl Journal {
         match self.stage {
             WriterStage::Closed => {
                 self.stage = WriterStage::Creating;
-                self.create_fresh(now, out);
+                self.create_initial_segment(now, out);
             }
             WriterStage::Creating => {
-                if let Some(fresh) = self.prepared.take() {
+                if let Some(fresh) = self.next_segment.take() {
                     self.segment = Some(fresh);
                     self.stage = WriterStage::Copying;
                     self.write_copies(now, out);
                 } else if self.creation.is_none() && self.may_create() {
                     // The disk was full, and may have space now.
-                    self.create_fresh(now, out);
+                    self.create_initial_segment(now, out);
                 }
             }
             WriterStage::Running => {
-                let wanted = self.segment().is_half_full() && self.prepared.is_none();
+                let wanted = self.segment().is_half_full() && self.next_segment.is_none();
                 if wanted && self.creation.is_none() && self.may_create() {
-                    self.create_successor(now, 0, out);
+                    self.create_next_segment(now, 0, out);
                 }
             }
             WriterStage::Rolling { .. } => self.roll(now, out),
-            WriterStage::Copying | WriterStage::Naming { .. } => {}
+            WriterStage::Copying | WriterStage::UpdatingIdentity { .. } => {}
         }
         if self.stage == WriterStage::Copying && self.round.is_none() {
-            self.name_segment();
+            self.record_segment_in_identity();
         }
         if self.may_write_identity() && self.identity.wants_update() {
             let op = self.next_op();
             self.identity.start(now, op, out);
         }
-        if let WriterStage::Naming { change } = self.stage
+        if let WriterStage::UpdatingIdentity { change } = self.stage
             && self.identity.is_durable(change)
         {
             self.stage = WriterStage::Running;
@@ -177,8 +177,8 @@ impl Journal {
         self.segment().number
     }
 
-    /// Whether the identity may be written. It must not be written before the fresh segment is complete, or it would
-    /// record the new incarnation together with the old segment.
+    /// Whether the identity may be written. It must not be written before the initial segment is complete, or it
+    /// would record the new incarnation together with the old segment.
     pub(super) fn may_write_identity(&self) -> bool {
         !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
     }
@@ -187,22 +187,22 @@ impl Journal {
         self.segment.as_ref().expect("a running journal has a segment")
     }
 
-    fn create_fresh(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn create_initial_segment(&mut self, now: Time, out: &mut Vec<Output>) {
         let copies = u32::try_from(self.copies.len()).expect("no more copies than a segment holds");
         let bytes = self.copies.iter().map(StoredRecord::footprint).sum();
-        let begin = Begin { cut: self.cut, before: self.before, copies };
-        let header = self.header(self.identity.stored.newest + 1, copies, bytes, Some(begin));
+        let begin = IncarnationStart { cut: self.cut, previous_records: self.previous_records, copies };
+        let header = self.header(self.identity.stored.newest_segment + 1, copies, bytes, Some(begin));
         self.create(now, &header, None, out);
     }
 
-    fn create_successor(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
+    fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
         let header = self.header(self.segment().number + 1, 0, bytes, None);
         let reusable = self.has_standard_size(header.records, header.size);
         let old = if reusable { self.snapshots.spares.pop_front() } else { None };
         self.create(now, &header, old, out);
     }
 
-    fn header(&self, segment: u64, records: u32, bytes: u64, begin: Option<Begin>) -> SegmentHeader {
+    fn header(&self, segment: u64, records: u32, bytes: u64, begin: Option<IncarnationStart>) -> SegmentHeader {
         let identity = &self.identity.stored.identity;
         let (records, size) = geometry(&self.options, records, bytes);
         SegmentHeader {
@@ -225,13 +225,13 @@ impl Journal {
     fn create(&mut self, now: Time, header: &SegmentHeader, old: Option<u64>, out: &mut Vec<Output>) {
         let op = self.next_op();
         out.push(Output::Disk { op, action: header.create(old) });
-        self.prepared = None;
+        self.next_segment = None;
         self.creation = Some(Creation { op, since: now, segment: Segment::of(header), old });
     }
 
     /// Handles the completed creation of a segment file.
-    pub(super) fn created(&mut self) {
-        self.prepared = self.creation.take().map(|creation| creation.segment);
+    pub(super) fn complete_creation(&mut self) {
+        self.next_segment = self.creation.take().map(|creation| creation.segment);
         self.clear_disk_full();
     }
 
@@ -243,47 +243,48 @@ impl Journal {
             return;
         }
         let headers = self.assign_positions(&copies);
-        let mut pieces = Pieces::with_room_for(headers.len(), &copies);
+        let mut pieces = WriteBuilder::with_capacity_for(headers.len(), &copies);
         pieces.slots(&headers);
         pieces.records(&headers, &copies);
         let (op, segment) = (self.next_op(), self.segment().number);
         out.push(pieces.write(op, segment));
-        self.round = Some(Round { op, since: now, segment, records: 0, seals: 0, bytes: 0, headers: Vec::new() });
+        self.round =
+            Some(Round { op, since: now, segment, records: 0, sealed_records: 0, bytes: 0, headers: Vec::new() });
     }
 
     /// Records the current segment as the newest in the next identity update.
-    fn name_segment(&mut self) {
-        self.identity.stored.newest = self.segment().number;
-        self.stage = WriterStage::Naming { change: self.identity.changed() };
+    fn record_segment_in_identity(&mut self) {
+        self.identity.stored.newest_segment = self.segment().number;
+        self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
     /// Continues the switch to the next segment: seals the current one, and creates the next if there is none or it is
     /// too small.
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
-        let fits = self.prepared.as_ref().is_some_and(|next| next.has_room(1, bytes));
+        let fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
         if !fits && self.creation.is_none() && self.may_create() {
-            self.create_successor(now, bytes, out);
+            self.create_next_segment(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
             self.start_round(now, 0, out);
         }
         if fits && self.round.is_none() {
-            let Segment { number, next_ordinal: before, highest, records, size, .. } = *self.segment();
-            self.snapshots.segments.push((number, highest));
+            let Segment { number, next_ordinal: previous_records, highest_index, records, size, .. } = *self.segment();
+            self.snapshots.segments.push((number, highest_index));
             if self.has_standard_size(records, size) {
                 self.snapshots.reusable.push_back(number);
             }
-            self.segment = self.prepared.take().map(|next| Segment { before, ..next });
-            self.name_segment();
+            self.segment = self.next_segment.take().map(|next| Segment { previous_records, ..next });
+            self.record_segment_in_identity();
         }
     }
 
     /// Whether [`Journal::flush`] would start a round. Commit index records alone do not need one.
     pub(super) fn wants_round(&self) -> bool {
         let seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
-        let wants = self.urgent > self.rounds_begun || seal_now;
-        wants && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
+        let wants = self.last_urgent > self.submitted || seal_now;
+        wants && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()
     }
 
     /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.
@@ -312,25 +313,26 @@ impl Journal {
         let headers = self.assign_positions(items);
         let unsealed =
             if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
-        let seals = if self.unsealed.is_empty() { self.synced } else { self.sealed };
-        let mut pieces = Pieces::with_room_for(unsealed.len(), items);
+        let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
+        let mut pieces = WriteBuilder::with_capacity_for(unsealed.len(), items);
         pieces.slots(&unsealed);
         pieces.records(&headers, items);
         let bytes = items.iter().map(|item| item.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
         self.staged_bytes -= bytes;
-        self.rounds_begun += count as u64;
+        self.submitted += count as u64;
         let (op, segment) = (self.next_op(), self.segment().number);
         out.push(pieces.write(op, segment));
-        self.round = Some(Round { op, since: now, segment, records: count as u64, seals, bytes, headers });
-        self.lazy_since = None;
+        self.round = Some(Round { op, since: now, segment, records: count as u64, sealed_records, bytes, headers });
+        self.deferred_since = None;
     }
 
     /// Whether a round that starts now also writes the waiting slots. A round that no client waits for always does.
     fn wants_seal(&self, now: Time) -> bool {
-        let has_no_waiter = self.urgent <= self.rounds_begun;
-        let due = self.unsealed_since + self.options.seal_busy() <= now || self.unsealed.len() >= UNSEALED_MAX;
+        let has_no_waiter = self.last_urgent <= self.submitted;
+        let due = self.unsealed_since + self.options.seal_delay_under_load() <= now
+            || self.unsealed.len() >= PENDING_SLOTS_MAX;
         has_no_waiter || due || self.options.seal == Seal::Eager
     }
 
@@ -346,7 +348,7 @@ impl Journal {
             ordinal: first,
             round_first: first,
             round_last: (first + items.len() as u32).saturating_sub(1),
-            before: segment.before,
+            previous_records: segment.previous_records,
             length: 0,
             promised: identity.promised,
             kind: Kind::Loss,
@@ -358,7 +360,7 @@ impl Journal {
         let mut headers = Vec::with_capacity(items.len());
         for item in items {
             let header = next.describe(item);
-            segment.highest = segment.highest.max(header.index);
+            segment.highest_index = segment.highest_index.max(header.index);
             headers.push(header);
             (next.ordinal, next.offset) = (header.ordinal + 1, header.end());
         }
@@ -367,9 +369,9 @@ impl Journal {
     }
 
     /// Handles the completion of a round: its records are durable.
-    pub(super) fn round_done(&mut self, now: Time) {
+    pub(super) fn complete_round(&mut self, now: Time) {
         let round = self.round.take().expect("a round is under way");
-        self.sealed = round.seals;
+        self.sealed = round.sealed_records;
         self.synced += round.records;
         if self.unsealed.is_empty() {
             (self.unsealed_since, self.unsealed_bytes) = (now, 0);
@@ -379,7 +381,7 @@ impl Journal {
         }
         self.unsealed_bytes += round.bytes;
         if !self.unsealed.is_empty() || !self.staged.is_empty() {
-            self.lazy_since = Some(now);
+            self.deferred_since = Some(now);
         }
     }
 
@@ -389,23 +391,23 @@ impl Journal {
     }
 
     /// The highest index in the current group commit; zero if there is none.
-    pub fn last_in_round(&self) -> Index {
+    pub fn last_index_in_round(&self) -> Index {
         self.round.iter().flat_map(|round| &round.headers).map(|header| header.index).max().unwrap_or(Index::ZERO)
     }
 
     /// A new operation id.
     pub(super) fn next_op(&mut self) -> OpId {
-        self.ops += 1;
-        OpId(self.ops)
+        self.last_op += 1;
+        OpId(self.last_op)
     }
 }
 
-impl Pieces {
-    fn with_room_for(slots: usize, items: &[StoredRecord]) -> Self {
-        let gathered = |length| if length < BY_REFERENCE { length } else { 0 };
-        let payload = |item: &StoredRecord| item.payload().map_or(0, |payload| gathered(payload.len()));
-        let records: usize = items.iter().map(|item| HEADER + payload(item) + ALIGN as usize).sum();
-        Self { buffer: Vec::with_capacity(slots * SLOT + records), pieces: Vec::new() }
+impl WriteBuilder {
+    fn with_capacity_for(slots: usize, items: &[StoredRecord]) -> Self {
+        let copied_bytes = |length| if length < ZERO_COPY_BYTES_MIN { length } else { 0 };
+        let payload = |item: &StoredRecord| item.payload().map_or(0, |payload| copied_bytes(payload.len()));
+        let records: usize = items.iter().map(|item| HEADER_BYTES + payload(item) + ALIGN as usize).sum();
+        Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), pieces: Vec::new() }
     }
 
     /// Adds the slots of one seal. Each slot holds the ordinals of the seal's first and last record, just as each
@@ -416,7 +418,7 @@ impl Pieces {
         let from = self.buffer.len();
         for header in headers {
             Header { round_first, round_last, ..*header }.encode(SLOT_MAGIC, &mut self.buffer);
-            self.buffer.resize(self.buffer.len() + SLOT - HEADER, 0);
+            self.buffer.resize(self.buffer.len() + SLOT_BYTES - HEADER_BYTES, 0);
         }
         self.pieces.push((slot_offset(first.ordinal), Piece::Buffered { from, to: self.buffer.len() }));
     }
@@ -428,16 +430,16 @@ impl Pieces {
         for (header, item) in headers.iter().zip(items) {
             header.encode(RECORD_MAGIC, &mut self.buffer);
             let Some(payload) = item.payload() else { continue };
-            if payload.len() < BY_REFERENCE {
+            if payload.len() < ZERO_COPY_BYTES_MIN {
                 self.buffer.extend_from_slice(payload);
             } else {
                 self.pieces.push((offset, Piece::Buffered { from, to: self.buffer.len() }));
                 from = self.buffer.len();
-                offset = header.offset + HEADER as u64;
-                self.pieces.push((offset, Piece::Whole(payload.clone())));
+                offset = header.offset + HEADER_BYTES as u64;
+                self.pieces.push((offset, Piece::ZeroCopy(payload.clone())));
                 offset += payload.len() as u64;
             }
-            let padding = footprint(payload.len() as u64) - (HEADER + payload.len()) as u64;
+            let padding = footprint(payload.len() as u64) - (HEADER_BYTES + payload.len()) as u64;
             self.buffer.resize(self.buffer.len() + padding as usize, 0);
         }
         if self.buffer.len() > from {
@@ -449,7 +451,7 @@ impl Pieces {
         let buffer = Bytes::from(self.buffer);
         let bytes = |piece| match piece {
             Piece::Buffered { from, to } => buffer.slice(from..to),
-            Piece::Whole(payload) => payload,
+            Piece::ZeroCopy(payload) => payload,
         };
         let writes = self.pieces.into_iter().map(|(offset, piece)| (offset, bytes(piece))).collect();
         Output::Disk { op, action: DiskAction::Write { file: FileId::Segment(segment), writes } }

@@ -164,7 +164,7 @@ impl ClientRequest {
         Self { caller, ..self }
     }
 
-    /// Sets the caller of a received request to the caller of its `connection`. If the request names a program, the
+    /// Sets the caller of a received request to the caller of its `connection`. If the request has a program name, the
     /// connection keeps that name for its later requests.
     #[inline]
     pub fn set_caller(&mut self, connection: &mut Caller) {
@@ -248,7 +248,7 @@ pub enum ClientResponse<P = Bytes> {
         /// The node that responds.
         node: NodeId,
         /// The node's cluster; `None` until the cluster is bootstrapped.
-        cluster: Option<ClusterFacts>,
+        cluster: Option<ClusterInfo>,
         /// The client address of each member, as far as this node knows. Only drivers interpret them. See
         /// [`is_address`](super::is_address).
         members: BTreeMap<NodeId, String>,
@@ -331,7 +331,7 @@ pub struct DurableSnapshot {
 
 /// The properties by which a client recognises its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ClusterFacts {
+pub struct ClusterInfo {
     pub id: ClusterId,
     /// Number of members.
     pub members: u8,
@@ -339,8 +339,8 @@ pub struct ClusterFacts {
     pub quorum: u8,
 }
 
-impl ClusterFacts {
-    /// The facts of a cluster with this id and configuration.
+impl ClusterInfo {
+    /// Describes the cluster with this id and configuration.
     pub fn new(id: ClusterId, configuration: &Configuration) -> Self {
         let quorums = configuration.quorums();
         // A cluster has at most 16 members, so the counts fit.
@@ -410,7 +410,7 @@ impl Refusal {
     pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
 
     /// Whether the refused attempt can never be executed, because it was never proposed.
-    pub fn never_queued(&self) -> bool {
+    pub fn was_never_proposed(&self) -> bool {
         !matches!(self, Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale)
     }
 }

@@ -15,7 +15,7 @@ pub use crate::{
     membership::{BootstrapInfo, InForce},
 };
 pub use client::{
-    ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, ReadMode, Refusal,
+    ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Refusal,
 };
 pub use peer::{
     AcceptDigest, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage, PeerStatus, Probe,

@@ -125,7 +125,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         /// The commands. The batch's stamp is unused.
         batch: P,
-        terms: Box<ForwardOptions>,
+        forward_options: Box<ForwardOptions>,
     },
     /// The answer to `Forward`, for some of its commands.
     Forwarded {
@@ -286,7 +286,7 @@ pub struct PeerStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ForwardOutcome {
     /// Some of the commands were proposed.
-    Placed {
+    Proposed {
         index: Index,
         /// The digest of their batch.
         digest: Digest,
@@ -309,7 +309,7 @@ impl ForwardOutcome {
     /// The position of the first command concerned, and the number of commands.
     pub fn range(&self) -> (usize, usize) {
         match self {
-            ForwardOutcome::Placed { first, count, .. }
+            ForwardOutcome::Proposed { first, count, .. }
             | ForwardOutcome::Refused { first, count }
             | ForwardOutcome::Overloaded { first, count, .. } => (*first as usize, *count as usize),
             ForwardOutcome::Received => (0, 0),
@@ -338,7 +338,7 @@ impl PeerMessage {
     /// overtake a large one.
     pub fn is_bulk(&self) -> bool {
         match self {
-            PeerMessage::Forward { terms, .. } => !terms.is_urgent,
+            PeerMessage::Forward { forward_options, .. } => !forward_options.is_urgent,
             PeerMessage::Accept { .. }
             | PeerMessage::AcceptDigest(_)
             | PeerMessage::Delegate { .. }
@@ -353,7 +353,7 @@ impl PeerMessage {
 
 impl<P> PeerMessage<P> {
     /// Whether the message is about committed entries only, so that disks without a vote may send and receive it.
-    pub fn concerns_commits(&self) -> bool {
+    pub fn is_allowed_for_learners(&self) -> bool {
         matches!(
             self,
             PeerMessage::Fetch { .. }
@@ -461,7 +461,7 @@ impl fmt::Display for LinkRefusal {
                  restored from the same backup"
             }
             LinkRefusal::Cluster => "it belongs to another cluster",
-            LinkRefusal::Stranger => "its id is not a member's",
+            LinkRefusal::Stranger => "no member has its id",
             LinkRefusal::Disk => {
                 "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
             }

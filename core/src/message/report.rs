@@ -72,7 +72,6 @@ pub struct Status {
     pub members: Vec<NodeId>,
     /// The node itself, and the members to which it has a verified link.
     pub reachable: Vec<NodeId>,
-    /// The commit index.
     pub commit_index: Index,
     /// Everything up to here is executed.
     pub applied: Index,
@@ -99,7 +98,7 @@ pub struct Report {
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Commands that wait to be proposed.
     pub queued: Utilization,
-    /// Batches in its log.
+    /// Number of batches in the node's log.
     pub kept: Utilization,
     /// Bytes of those batches.
     pub kept_bytes: Utilization,

@@ -7,7 +7,7 @@ use super::Node;
 use crate::{
     ids::{ConnectionId, Epoch, NodeId, NodeSet},
     interface::Output,
-    message::{ANNOUNCEMENT, ClientResponse, ClusterFacts},
+    message::{ANNOUNCEMENT, ClientResponse, ClusterInfo},
     service::Service,
 };
 use alloc::{
@@ -36,7 +36,7 @@ impl<S: Service> Node<S> {
     }
 
     fn members_response(&self, tag: u64) -> ClientResponse {
-        let cluster = self.replica.cluster().map(|id| ClusterFacts::new(id, self.replica.configuration()));
+        let cluster = self.replica.cluster().map(|id| ClusterInfo::new(id, self.replica.configuration()));
         ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses() }
     }
 
@@ -45,7 +45,7 @@ impl<S: Service> Node<S> {
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
         let log = self.replica.log();
         // The addresses change when the log reaches an epoch, and the members change later, when the replica enters it.
-        let source = (log.history().ahead(log.commit_index()).epoch, self.replica.members());
+        let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.members());
         if self.announcements.source.replace(source) != Some(source) {
             self.announce_if_changed(out);
         }

@@ -27,13 +27,13 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
-    journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
+    journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
     message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
     replica::{
         Replica, choice,
-        log::{LogGap, check_reach},
+        log::{LogGap, check_gaps},
         turn::Turn,
     },
     service::{
@@ -98,7 +98,7 @@ impl fmt::Display for OpenError {
             OpenError::Promise(view) => {
                 write!(
                     f,
-                    "a vote for view {view} is recorded, which no cluster reaches: the file is damaged. {KEEP_ADVICE}"
+                    "a vote for view {view} is recorded, which is impossibly high: the file is damaged. {KEEP_ADVICE}"
                 )
             }
             OpenError::Level(level) => write!(
@@ -107,7 +107,7 @@ impl fmt::Display for OpenError {
                  supports it, without the setting `level`"
             ),
             OpenError::Configuration => {
-                write!(f, "the configuration that the cluster has changed to is recorded wrongly. {KEEP_ADVICE}")
+                write!(f, "the stored configuration of the current epoch is invalid. {KEEP_ADVICE}")
             }
         }
     }
@@ -136,23 +136,24 @@ pub struct Node<S> {
     applied: Index,
     /// Whether the last step postponed the execution of batches, so that its output could be sent first. Then the next
     /// step begins by executing them.
-    is_deferred: bool,
+    is_execution_deferred: bool,
     /// The configurations that result from the log up to `applied`.
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
     /// The state that is being restored from a peer's snapshot.
-    restoring: Option<Restorer<S>>,
+    restorer: Option<Restorer<S>>,
     /// The restored state once it is complete, while its snapshot is being sealed.
     restored: Option<(Machine<S>, ConfigurationHistory)>,
-    /// The revision of the durable snapshot, and the revision of the most recently started snapshot.
-    revisions: (Revision, Revision),
+    durable_snapshot_revision: Revision,
+    /// The revision of the most recently started snapshot.
+    started_snapshot_revision: Revision,
     /// The largest size of the service's history since a snapshot was last begun, requested or restored.
-    history_peak: u64,
+    peak_history_bytes: u64,
     /// Clients that wait for a block of the durable snapshot.
     block_requests: Vec<BlockRequest>,
     /// Trace events from opening the node. They are reported with the first output.
-    opened: Vec<Note>,
+    opening_notes: Vec<Note>,
     connections: BTreeSet<ConnectionId>,
     announcements: Announcements,
     ready_reads: ReadyReads,
@@ -168,7 +169,7 @@ enum Phase {
     Opening,
     Running,
     /// Shutting down: the node is the leader, and transfers its leadership first.
-    HandingOver,
+    TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
     /// A member refused this node because that member knows a later incarnation of this node's disk. This node waits
@@ -206,7 +207,7 @@ impl<S: Service> Node<S> {
         service.configure(&config.configuration);
         let blank = Machine::new(service, config.configuration.session_ttl());
         let mut restorer = Restorer::begin(&blank, &config.configuration);
-        let mut restore = |block: &[u8]| restorer.take(block).is_ok();
+        let mut restore = |block: &[u8]| restorer.feed(block).is_ok();
         let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut restore)
                 .map_err(OpenError::Journal)?;
@@ -221,9 +222,9 @@ impl<S: Service> Node<S> {
             return Err(OpenError::Diverged(index));
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
-        check_reach(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
+        check_gaps(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
         // A new round is only one above the highest round seen, so a valid promise is far below twice the maximum.
-        if recovered.identity.promised.round_within() > 2 * View::ROUND_MAX {
+        if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -234,7 +235,7 @@ impl<S: Service> Node<S> {
         let empty_state = || (blank, ConfigurationHistory::new(config.configuration.clone()));
         let (machine, history) = restored.unwrap_or_else(empty_state);
         let revision = machine.revision();
-        let opened = opened_notes(&recovered);
+        let opening_notes = opened_notes(&recovered);
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =
@@ -248,16 +249,17 @@ impl<S: Service> Node<S> {
             journal,
             replica,
             applied: machine.applied(),
-            is_deferred: false,
-            history_peak: machine.service().history_size(),
+            is_execution_deferred: false,
+            peak_history_bytes: machine.service().history_size(),
             machine,
             history,
             snapshotter: None,
-            restoring: None,
+            restorer: None,
             restored: None,
-            revisions: (revision, revision),
+            durable_snapshot_revision: revision,
+            started_snapshot_revision: revision,
             block_requests: Vec::new(),
-            opened,
+            opening_notes,
             connections: BTreeSet::new(),
             announcements: Announcements::default(),
             ready_reads: ReadyReads::default(),
@@ -274,11 +276,11 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Stopped {
             return out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
         }
-        if !self.opened.is_empty() {
-            out.extend(self.opened.drain(..).map(Output::Note));
+        if !self.opening_notes.is_empty() {
+            out.extend(self.opening_notes.drain(..).map(Output::Note));
         }
-        if self.is_deferred {
-            self.is_deferred = false;
+        if self.is_execution_deferred {
+            self.is_execution_deferred = false;
             self.execute_all(out);
         }
         match input {
@@ -295,13 +297,13 @@ impl<S: Service> Node<S> {
             Input::TimeOfDay { unix_ns } => self.unix_ns = unix_ns,
             Input::Client { connection, request } => {
                 let is_write = matches!(request.body, Body::Write { .. });
-                self.client(out, connection, request);
+                self.handle_request(out, connection, request);
                 if is_write {
                     // The write is queued or refused. Nothing else happens until the next [`Input::Wake`].
                     return;
                 }
             }
-            Input::Gone { connection } => {
+            Input::ClientClosed { connection } => {
                 self.connections.remove(&connection);
                 self.announcements.subscribers.remove(&connection);
                 self.ready_reads.forget(connection);
@@ -309,14 +311,14 @@ impl<S: Service> Node<S> {
                 self.watches.forget(connection);
                 self.replica.forget(connection);
             }
-            Input::Flow { connection, open } if self.connections.contains(&connection) => {
+            Input::FlowControl { connection, open } if self.connections.contains(&connection) => {
                 self.ready_reads.set_flow(connection, open);
                 self.watches.set_flow(connection, open);
             }
             // The connection is closed, or has sent no request.
-            Input::Flow { .. } => {}
+            Input::FlowControl { .. } => {}
             Input::Disk { op, result } => match self.journal.complete(self.now, op, result, out) {
-                Ok(true) if self.journal.take_lost_draft() => self.lose_snapshot(out),
+                Ok(true) if self.journal.take_abandoned_draft() => self.abandon_snapshot(out),
                 Ok(true) => {}
                 Ok(false) => out.push(Output::Note(Note::Ignored(Ignored::UnknownOp))),
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
@@ -333,13 +335,13 @@ impl<S: Service> Node<S> {
                 self.answer_reads(out);
                 self.serve_watches(out);
                 let is_urgent = self.wake(out);
-                return self.settle(out, is_urgent);
+                return self.after_input(out, is_urgent);
             }
             // The node is about to stop, but must first record why.
             Input::Shutdown if matches!(self.phase, Phase::Retiring { .. }) => {}
             Input::Shutdown => self.shut_down(out),
         }
-        self.settle(out, false);
+        self.after_input(out, false);
     }
 
     /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::Turn` is due as soon as the
@@ -350,9 +352,9 @@ impl<S: Service> Node<S> {
         }
         let next_expiry = self.machine.next_expiry();
         let running = self.participates();
-        if !self.opened.is_empty()
+        if !self.opening_notes.is_empty()
             || self.journal.wants_flush()
-            || self.wants_step()
+            || self.has_snapshot_work()
             || self.serves_reads() && !self.ready_reads.is_empty()
             || running && self.watches.wants_turn()
             || running && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))
@@ -395,7 +397,7 @@ impl<S: Service> Node<S> {
         let role = match self.phase {
             Phase::Opening => Role::Opening,
             Phase::Running => self.replica.role(),
-            Phase::HandingOver | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => Role::Stopping,
+            Phase::TransferringLeadership | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => Role::Stopping,
         };
         Status {
             node: self.config.node,
@@ -503,7 +505,7 @@ impl<S: Service> Node<S> {
         self.journal.wake(self.now, out);
         if self.participates() {
             self.with_turn(out, |replica, turn| replica.wake(turn));
-            self.settle(out, false);
+            self.after_input(out, false);
         }
         let is_urgent = self.has_urgent_output();
         if self.participates() {
@@ -523,13 +525,13 @@ impl<S: Service> Node<S> {
 
     /// Whether the node takes part in the protocol.
     fn participates(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::HandingOver)
+        matches!(self.phase, Phase::Running | Phase::TransferringLeadership)
     }
 
     /// Shuts down. A leader transfers its leadership first; a second call does not wait for the transfer.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
-            self.phase = Phase::HandingOver;
+            self.phase = Phase::TransferringLeadership;
         } else {
             self.begin_stop(out);
         }
@@ -550,7 +552,7 @@ impl<S: Service> Node<S> {
 
     /// Processes the results of the last input: durable records, committed batches and confirmed reads. If this step's
     /// output `is_urgent`, a large batch is deferred to the next step.
-    fn settle(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
+    fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
             Phase::Retiring { by, ticket } => return self.retire(out, by, ticket),
@@ -565,7 +567,7 @@ impl<S: Service> Node<S> {
             self.advance_snapshots(out);
         }
         let defers = self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
-        self.is_deferred = defers && is_urgent;
+        self.is_execution_deferred = defers && is_urgent;
         if !defers {
             self.execute_all(out);
         }
@@ -583,7 +585,7 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running {
             self.with_turn(out, Replica::advance_requested_transfer);
         }
-        if self.phase == Phase::HandingOver && self.with_turn(out, Replica::proceed_with_transfer) {
+        if self.phase == Phase::TransferringLeadership && self.with_turn(out, Replica::proceed_with_transfer) {
             self.begin_stop(out);
         }
         if self.phase == Phase::Stopping && self.is_ready_to_stop(out) {
@@ -645,7 +647,7 @@ impl<S: Service> Node<S> {
             self.watches.observe_changes(self.machine.service());
             let (digest, log_time, state_hash) = (batch.digest(), self.machine.log_time(), self.machine.state_hash());
             Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });
-            self.replica.note_state(index, state_hash);
+            self.replica.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
             for (position, waiter) in replica.take_forwarded_waiters(turn, index) {
@@ -670,7 +672,7 @@ impl<S: Service> Node<S> {
         let timeout = self.config.options.election_timeout;
         self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()
             || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)
-            || self.with_turn(out, |replica, turn| replica.disk_stalls(turn))
+            || self.with_turn(out, |replica, turn| replica.is_disk_stalled(turn))
     }
 
     /// Stops a node that runs on an old copy of its disk, once the journal has recorded that the copy is old. Without
@@ -696,10 +698,10 @@ impl<S: Service> Node<S> {
 /// The configuration of the epoch in which the recovered disk votes, without addresses; `None` if that configuration
 /// cannot result from changes to `genesis`.
 fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
-    let Some(Entered { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
+    let Some(EnteredEpoch { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(EpochConfiguration::genesis(genesis.clone()));
     };
-    let configuration = genesis.changed_to(draft.clone(), disks).ok()?;
+    let configuration = genesis.with_draft(draft.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
     Some(EpochConfiguration { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
 }

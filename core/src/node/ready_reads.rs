@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// The limit in bytes for `queue`; `slow` has its own limit of the same size. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of reads held back for one slow client. The last read added may take the total above this.
+/// Maximum bytes of reads deferred for one slow client. The last read added may take the total above this.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
@@ -19,13 +19,13 @@ pub(super) struct ReadyReads {
     /// Reads from clients that are not known to be slow, in the order of arrival.
     queue: VecDeque<Read>,
     /// Bytes of the reads in `queue`.
-    queued: usize,
+    queued_bytes: usize,
     /// Reads from clients whose send buffer was full when it was their turn.
     slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
-    held: usize,
+    deferred_bytes: usize,
     /// Clients in `slow` whose send buffer has drained. They are served round-robin.
-    ring: VecDeque<ConnectionId>,
+    drained_clients: VecDeque<ConnectionId>,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -37,18 +37,18 @@ struct SlowClient {
 impl ReadyReads {
     /// Whether no read can be answered now.
     pub fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.ring.is_empty()
+        self.queue.is_empty() && self.drained_clients.is_empty()
     }
 
     /// Queues a read. Returns the read as an error if `reads_max` reads or too many bytes are queued already.
     pub fn push(&mut self, read: Read, reads_max: usize) -> Result<(), Read> {
         if self.slow.contains_key(&read.connection) {
-            return self.hold(read);
+            return self.defer(read);
         }
-        if self.queue.len() >= reads_max || self.queued >= BYTES_MAX {
+        if self.queue.len() >= reads_max || self.queued_bytes >= BYTES_MAX {
             return Err(read);
         }
-        self.queued += weight(&read);
+        self.queued_bytes += memory_bytes(&read);
         self.queue.push_back(read);
         Ok(())
     }
@@ -56,11 +56,11 @@ impl ReadyReads {
     /// The next read: `Ok` if it should be answered, `Err` if it should be refused. Slow clients come after all others.
     pub fn next(&mut self) -> Option<Result<Read, Read>> {
         while let Some(read) = self.queue.pop_front() {
-            self.queued -= weight(&read);
+            self.queued_bytes -= memory_bytes(&read);
             if !self.slow.contains_key(&read.connection) {
                 return Some(Ok(read));
             }
-            if let Err(read) = self.hold(read) {
+            if let Err(read) = self.defer(read) {
                 return Some(Err(read));
             }
         }
@@ -69,26 +69,26 @@ impl ReadyReads {
 
     /// The next read from a slow client whose send buffer has drained.
     pub fn next_slow(&mut self) -> Option<Read> {
-        let connection = self.ring.pop_front()?;
-        let slow = self.slow.get_mut(&connection).expect("a client in the ring is in `slow`");
-        let read = slow.reads.pop_front().expect("a client in the ring has a waiting read");
-        slow.bytes -= weight(&read);
-        self.held -= weight(&read);
+        let connection = self.drained_clients.pop_front()?;
+        let slow = self.slow.get_mut(&connection).expect("a drained client is in `slow`");
+        let read = slow.reads.pop_front().expect("a drained client has a waiting read");
+        slow.bytes -= memory_bytes(&read);
+        self.deferred_bytes -= memory_bytes(&read);
         if slow.reads.is_empty() {
             self.slow.remove(&connection);
         } else {
-            self.ring.push_back(connection);
+            self.drained_clients.push_back(connection);
         }
         Some(read)
     }
 
-    fn hold(&mut self, mut read: Read) -> Result<(), Read> {
+    fn defer(&mut self, mut read: Read) -> Result<(), Read> {
         let slow = self.slow.get_mut(&read.connection).expect("both callers have found it in `slow`");
-        if slow.bytes >= CLIENT_BYTES_MAX || self.held >= BYTES_MAX {
+        if slow.bytes >= CLIENT_BYTES_MAX || self.deferred_bytes >= BYTES_MAX {
             return Err(read);
         }
-        slow.bytes += weight(&read);
-        self.held += weight(&read);
+        slow.bytes += memory_bytes(&read);
+        self.deferred_bytes += memory_bytes(&read);
         // The payload is copied, because the read may wait for a long time and must not keep the whole receive buffer
         // alive.
         read.payload = Bytes::copy_from_slice(&read.payload);
@@ -98,24 +98,24 @@ impl ReadyReads {
 
     /// Records that a client's send buffer is full (`open` is false) or has drained.
     pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
-        self.ring.retain(|other| *other != connection);
+        self.drained_clients.retain(|other| *other != connection);
         if !open {
             self.slow.entry(connection).or_default();
         } else if self.slow.get(&connection).is_some_and(|slow| slow.reads.is_empty()) {
             self.slow.remove(&connection);
         } else if self.slow.contains_key(&connection) {
-            self.ring.push_back(connection);
+            self.drained_clients.push_back(connection);
         }
     }
 
     /// Drops the read requests of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
-        self.held -= self.slow.remove(&connection).map_or(0, |slow| slow.bytes);
-        self.ring.retain(|other| *other != connection);
-        let queued = &mut self.queued;
+        self.deferred_bytes -= self.slow.remove(&connection).map_or(0, |slow| slow.bytes);
+        self.drained_clients.retain(|other| *other != connection);
+        let queued_bytes = &mut self.queued_bytes;
         self.queue.retain(|read| {
             let stays = read.connection != connection;
-            *queued -= if stays { 0 } else { weight(read) };
+            *queued_bytes -= if stays { 0 } else { memory_bytes(read) };
             stays
         });
     }
@@ -123,7 +123,7 @@ impl ReadyReads {
 
 /// Approximate memory use of a read, in bytes. It is the same on every machine, because the simulator must be
 /// deterministic.
-fn weight(read: &Read) -> usize {
+fn memory_bytes(read: &Read) -> usize {
     64 + read.payload.len()
 }
 
@@ -161,11 +161,11 @@ mod tests {
         assert_eq!(all(&mut ready), [9, 4, 7, 10]);
         ready.set_flow(slow[1], true);
         assert_eq!(all(&mut ready), [2, 5, 8]);
-        assert_eq!((ready.slow.len(), ready.queued, ready.held), (0, 0, 0));
+        assert_eq!((ready.slow.len(), ready.queued_bytes, ready.deferred_bytes), (0, 0, 0));
     }
 
     #[test]
-    fn held_reads_are_bounded_for_each_client_and_in_total() {
+    fn deferred_reads_are_bounded_for_each_client_and_in_total() {
         let mut ready = ReadyReads::default();
         let fill = |ready: &mut ReadyReads, connection, bytes, reads_max| {
             (0..).take_while(|_| ready.push(read(connection, 0, bytes), reads_max).is_ok()).count()
@@ -176,13 +176,13 @@ mod tests {
         ready.set_flow(ConnectionId(1), false);
         ready.push(read(0, 1, 10), 10_000).unwrap_err();
         let (refused, answered): (Vec<_>, Vec<_>) = core::iter::from_fn(|| ready.next()).partition(Result::is_err);
-        assert_eq!((refused.len(), answered.len(), ready.queued), (504, 0, 0));
+        assert_eq!((refused.len(), answered.len(), ready.queued_bytes), (504, 0, 0));
         for connection in 2..100 {
             ready.set_flow(ConnectionId(connection), false);
             fill(&mut ready, connection, 1 << 17, 10_000);
         }
-        assert!((BYTES_MAX..BYTES_MAX + (1 << 18)).contains(&ready.held));
+        assert!((BYTES_MAX..BYTES_MAX + (1 << 18)).contains(&ready.deferred_bytes));
         (0..100).for_each(|connection| ready.forget(ConnectionId(connection)));
-        assert_eq!((ready.is_empty(), ready.queued, ready.held), (true, 0, 0));
+        assert_eq!((ready.is_empty(), ready.queued_bytes, ready.deferred_bytes), (true, 0, 0));
     }
 }

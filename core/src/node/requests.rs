@@ -22,24 +22,24 @@ use bytes::Bytes;
 
 /// Maximum bytes of read results in one step; the last result may exceed the limit. A short query may have a long
 /// result, and the driver must be able to notice a slow client before too many results have piled up.
-const ANSWERS_PER_STEP: usize = 1 << 20;
+const ANSWER_BYTES_PER_STEP: usize = 1 << 20;
 /// Each result counts as at least this many bytes.
-const ANSWER_MIN: usize = 64;
+const ANSWER_BYTES_MIN: usize = 64;
 /// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
-const URGENT_MAX: usize = 128 << 10;
+const URGENT_BYTES_MAX: usize = 128 << 10;
 
 /// The response to a request, or `None` if the response is sent later.
-pub(super) type Handled = Result<Option<ClientResponse>, Refusal>;
+pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
 
 impl<S: Service> Node<S> {
     /// Handles a client's request. The reply may come later.
-    pub(super) fn client(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
+    pub(super) fn handle_request(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
         self.connections.insert(connection);
         let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
         let waiter = Waiter::Client { connection, request: key, at: self.now };
         let result = match body {
             Body::Write { session, sequence, acked, timeout, payload } => {
-                let is_urgent = self.machine.service().is_urgent(&payload) && payload.len() <= URGENT_MAX;
+                let is_urgent = self.machine.service().is_urgent(&payload) && payload.len() <= URGENT_BYTES_MAX;
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
@@ -65,7 +65,7 @@ impl<S: Service> Node<S> {
                 Ok(Some(ClientResponse::Done { tag }))
             }
             // A watch's responses are sent at the end of the loop iteration.
-            Body::Watch { from, credit, payload } => self.may_watch(&payload).and_then(|()| {
+            Body::Watch { from, credit, payload } => self.check_watch(&payload).and_then(|()| {
                 self.watches
                     .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
                     .map(|()| None)
@@ -87,7 +87,7 @@ impl<S: Service> Node<S> {
     }
 
     #[inline]
-    fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> Handled {
+    fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> RequestOutcome {
         if !self.participates() {
             return Err(Refusal::NotReady);
         }
@@ -98,7 +98,7 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> Handled {
+    fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
         let is_ready = if mode == ReadMode::Stale { self.serves_reads() } else { self.participates() };
         // A node that has lost its state cannot answer even a stale read. A state restored from a backup keeps the old
         // cluster's revision and lease ids until the start batch is applied.
@@ -120,7 +120,7 @@ impl<S: Service> Node<S> {
         (connection, tag): (ConnectionId, u64),
         caller: Caller,
         request: Admin,
-    ) -> Handled {
+    ) -> RequestOutcome {
         if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { number: 0, .. } = request {
             out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()) }));
         }
@@ -144,14 +144,14 @@ impl<S: Service> Node<S> {
             }
             Admin::Snapshot { above } => self.snapshot_above(above).map(|seal| Some(self.snapshot_response(tag, seal))),
             Admin::SnapshotBlock { seal, number } => {
-                self.copy_block(out, BlockRequest { connection, tag, seal, number })
+                self.request_block(out, BlockRequest { connection, tag, seal, number })
             }
         }
     }
 
     /// Checks that this member can serve a watch. A member without a leader accepts only stale watches, because it may
     /// be cut off from the others.
-    fn may_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
+    fn check_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
         if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
@@ -162,10 +162,10 @@ impl<S: Service> Node<S> {
     /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
-            let progresses = !self.replica.lacks_batches() || self.watches.progresses(self.applied);
-            let (follows, timeout) =
-                (self.replica.leader().is_some() && progresses, self.config.options.election_timeout);
-            self.watches.maintain(self.machine.service(), self.now, follows, timeout, out);
+            let is_progressing = !self.replica.lacks_batches() || self.watches.has_applied_more(self.applied);
+            let (is_following_log, timeout) =
+                (self.replica.leader().is_some() && is_progressing, self.config.options.election_timeout);
+            self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
             self.watches.serve(self.machine.service(), out);
         }
     }
@@ -184,8 +184,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Answers reads until their results total [`ANSWERS_PER_STEP`] bytes. Also answers one read from a slow client,
-    /// so that the others cannot starve it.
+    /// Answers reads until their results total [`ANSWER_BYTES_PER_STEP`] bytes. Also answers one read from a slow
+    /// client, so that the others cannot starve it.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
@@ -194,10 +194,10 @@ impl<S: Service> Node<S> {
             self.answer_read(out, &read);
         }
         let mut bytes = 0;
-        while bytes < ANSWERS_PER_STEP
+        while bytes < ANSWER_BYTES_PER_STEP
             && let Some(read) = self.ready_reads.next()
         {
-            bytes += ANSWER_MIN;
+            bytes += ANSWER_BYTES_MIN;
             match read {
                 Ok(read) => bytes += self.answer_read(out, &read),
                 Err(read) => out.push(overloaded(&read)),

@@ -7,7 +7,7 @@
 //! A client copies the newest snapshot for a backup, block by block. It gets a file that is already on disk, so a
 //! backup costs the event loop little more than sending it.
 
-use super::{Node, Phase, requests::Handled};
+use super::{Node, Phase, requests::RequestOutcome};
 use crate::{
     ids::{ConnectionId, Index},
     interface::{Note, Output},
@@ -38,7 +38,7 @@ pub(super) struct BlockRequest {
 
 impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
-    pub(super) fn wants_step(&self) -> bool {
+    pub(super) fn has_snapshot_work(&self) -> bool {
         self.phase == Phase::Running
             && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
     }
@@ -50,11 +50,11 @@ impl<S: Service> Node<S> {
     pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
         let kept = service.history_size();
-        self.history_peak = self.history_peak.max(kept);
-        let discarded = self.history_peak - kept;
+        self.peak_history_bytes = self.peak_history_bytes.max(kept);
+        let discarded = self.peak_history_bytes - kept;
         if discarded >= self.config.options.snapshot_growth && discarded >= service.size().saturating_add(kept) / 2 {
-            self.history_peak = kept;
-            self.replica.want_snapshot(self.applied);
+            self.peak_history_bytes = kept;
+            self.replica.request_snapshot(self.applied);
         }
     }
 
@@ -70,8 +70,8 @@ impl<S: Service> Node<S> {
     fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
         self.replica.begin_snapshot();
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
-        self.revisions.1 = self.machine.revision();
-        self.history_peak = self.machine.service().history_size();
+        self.started_snapshot_revision = self.machine.revision();
+        self.peak_history_bytes = self.machine.service().history_size();
         self.journal.draft_snapshot(index, snapshotter.state_hash(), self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
         out.push(Output::Note(Note::SnapshotBegun { index }));
@@ -83,9 +83,9 @@ impl<S: Service> Node<S> {
     }
 
     /// Abandons the snapshot that was being taken or received, because the disk has no room for it.
-    pub(super) fn lose_snapshot(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
-        self.restoring = None;
+        self.restorer = None;
         self.with_turn(out, Replica::abort_snapshot_transfer);
     }
 
@@ -93,26 +93,26 @@ impl<S: Service> Node<S> {
         self.deliver_blocks(out);
         self.restore(out);
         if let Some(seal) = self.journal.take_sealed() {
-            self.sealed(out, &seal);
+            self.snapshot_sealed(out, &seal);
         }
         self.with_turn(out, Replica::continue_receiving);
-        if !self.replica.is_receiving() {
-            self.restoring = None;
+        if !self.replica.has_snapshot_transfer() {
+            self.restorer = None;
         }
         self.begin_snapshot_if_due(out);
-        self.take_block(out);
+        self.write_next_block(out);
         self.replica.compact();
     }
 
     /// Encodes the next block of the snapshot that is being taken, or seals it after the last one.
-    fn take_block(&mut self, out: &mut Vec<Output>) {
+    fn write_next_block(&mut self, out: &mut Vec<Output>) {
         let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
             return;
         }
         let size = self.config.options.snapshot_block as usize;
         let written = snapshotter.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
-        if written.is_none() && snapshotter.is_over() {
+        if written.is_none() && snapshotter.is_finished() {
             self.snapshotter = None;
             self.journal.seal_snapshot();
         }
@@ -126,44 +126,44 @@ impl<S: Service> Node<S> {
                 SnapshotEvent::Begin => {
                     self.cancel_snapshot();
                     self.restored = None;
-                    self.restoring = Some(Restorer::begin(&self.machine, &self.config.configuration));
+                    self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
                 }
                 SnapshotEvent::Block(data) => {
-                    is_valid &= self.restoring.as_mut().is_some_and(|restoring| restoring.take(&data).is_ok());
+                    is_valid &= self.restorer.as_mut().is_some_and(|restorer| restorer.feed(&data).is_ok());
                 }
             }
         }
-        let received = self.with_turn(out, |replica, turn| replica.received(turn));
+        let received = self.with_turn(out, |replica, turn| replica.received_snapshot(turn));
         if let Some(seal) = received.filter(|_| is_valid) {
             let is_complete = self.journal.draft() == Some(&seal);
-            let restoring = self.restoring.take().filter(|_| is_complete);
-            let restored = restoring.and_then(|restoring| restoring.finish(seal.index, seal.state_hash).ok());
+            let restorer = self.restorer.take().filter(|_| is_complete);
+            let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
             self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
             is_valid = self.restored.is_some();
             if let Some((_, history)) = &self.restored {
-                self.journal.mark(history.level());
+                self.journal.require_level(history.level());
                 self.journal.seal_snapshot();
             }
         }
         if !is_valid {
-            self.restoring = None;
+            self.restorer = None;
             self.with_turn(out, Replica::abort_snapshot_transfer);
         }
     }
 
     /// Handles a snapshot that has become durable. If it was received from a peer, it is installed. In any case the log
     /// up to its index can be compacted.
-    fn sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
+    fn snapshot_sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
-            self.revisions.0 = self.machine.revision();
-            self.history_peak = self.machine.service().history_size();
+            self.durable_snapshot_revision = self.machine.revision();
+            self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = seal.index;
             self.with_turn(out, |replica, turn| replica.install(turn, seal, history));
         } else {
             let (index, state_hash) = (seal.index, seal.state_hash);
-            self.revisions.0 = self.revisions.1;
+            self.durable_snapshot_revision = self.started_snapshot_revision;
             out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
             self.with_turn(out, Replica::continue_receiving);
             self.replica.compact_to(index);
@@ -173,7 +173,7 @@ impl<S: Service> Node<S> {
     // ---- Snapshot downloads by clients.
 
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
-    pub(super) fn copy_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> Handled {
+    pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
         let newest = self.journal.snapshot().copied();
         if newest != Some(block.seal) || block.number >= block.seal.blocks() {
             return Ok(Some(self.snapshot_response(block.tag, newest)));
@@ -181,7 +181,7 @@ impl<S: Service> Node<S> {
         if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, out) {
             return Err(Refusal::OVERLOADED);
         }
-        self.replica.keep_snapshot(self.now);
+        self.replica.pin_snapshot(self.now);
         self.block_requests.push(block);
         Ok(None)
     }
@@ -196,18 +196,18 @@ impl<S: Service> Node<S> {
         if self.applied == Index::ZERO {
             return Err(Refusal::Invalid(NO_STATE.to_string()));
         }
-        if !self.journal.keeps_snapshots() {
+        if !self.journal.can_write_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
         // Until `above` is applied, a new snapshot would not cover that index.
         if above <= self.applied {
-            self.replica.want_snapshot(above);
+            self.replica.request_snapshot(above);
         }
         Ok(None)
     }
 
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<SnapshotSeal>) -> ClientResponse {
-        let snapshot = newest.map(|seal| Box::new(DurableSnapshot { seal, revision: self.revisions.0 }));
+        let snapshot = newest.map(|seal| Box::new(DurableSnapshot { seal, revision: self.durable_snapshot_revision }));
         ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(0, |seal| seal.length) }
     }
 

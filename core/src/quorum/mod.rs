@@ -27,17 +27,17 @@ pub const SETS_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct QuorumSystem {
     members: NodeSet,
-    phase2: Family,
-    phase1: Family,
+    phase2: QuorumRule,
+    phase1: QuorumRule,
 }
 
 /// The quorums of one phase.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-enum Family {
+enum QuorumRule {
     /// Any set of at least this many members.
     Count(u8),
-    /// Sets with a total weight of at least `least`. `weights` are in ascending order of member ids.
-    Weight { weights: Vec<u16>, least: u32 },
+    /// Sets with a total weight of at least `threshold`. `weights` are in ascending order of member ids.
+    Weight { weights: Vec<u16>, threshold: u32 },
     /// Sets that contain one of these sets.
     AnyOf(Vec<NodeSet>),
 }
@@ -62,7 +62,7 @@ pub enum QuorumError {
     Shape {
         spec: QuorumSpec,
         /// The number of members that the specification describes.
-        wanted: usize,
+        expected: usize,
         /// The number of members in the cluster.
         members: usize,
     },
@@ -70,7 +70,7 @@ pub enum QuorumError {
     InsufficientWeight {
         spec: QuorumSpec,
         /// The weight that a quorum needs.
-        least: u32,
+        threshold: u32,
         /// The weight of all members together.
         total: u32,
     },
@@ -110,16 +110,16 @@ impl fmt::Display for QuorumError {
                 "quorum system {spec} of {members} members is impossible: no phase 2 quorum can have that many \
                  members, so nothing could ever be chosen; K must be from 1 to {members}"
             ),
-            QuorumError::Shape { spec, wanted, members } => {
-                write!(f, "quorum system {spec} needs {wanted} members, but there are {members}")
+            QuorumError::Shape { spec, expected, members } => {
+                write!(f, "quorum system {spec} needs {expected} members, but there are {members}")
             }
-            QuorumError::InsufficientWeight { spec, least, total } => write!(
+            QuorumError::InsufficientWeight { spec, threshold, total } => write!(
                 f,
-                "quorum system {spec} is impossible: a quorum must weigh {least}, and all members together weigh \
+                "quorum system {spec} is impossible: a quorum must weigh {threshold}, and all members together weigh \
                  {total}"
             ),
             QuorumError::NotMember { spec, node } => {
-                write!(f, "quorum system {spec} names {node}, which is not a member")
+                write!(f, "quorum system {spec} contains {node}, which is not a member")
             }
             QuorumError::Sets(count) => {
                 write!(f, "an explicit quorum system lists 1 to {SETS_MAX} sets for each phase, not {count}")
@@ -142,7 +142,7 @@ impl QuorumSystem {
         if n == 0 || n > MEMBERS_MAX {
             return Err(QuorumError::Members(n));
         }
-        let (phase2, phase1) = families(spec, members)?;
+        let (phase2, phase1) = quorum_rules(spec, members)?;
         let system = Self { members, phase2, phase1 };
         match system.disjoint_pair() {
             None => Ok(system),
@@ -158,23 +158,23 @@ impl QuorumSystem {
     /// Whether `nodes` contain a phase 2 quorum (Q2): enough acceptances to commit a batch.
     #[inline]
     pub fn has_phase2_quorum(&self, nodes: NodeSet) -> bool {
-        self.phase2.within(self.members, nodes)
+        self.phase2.has_quorum(self.members, nodes)
     }
 
     /// Whether `nodes` contain a phase 1 quorum (Q1): enough promises to lead a view.
     pub fn has_phase1_quorum(&self, nodes: NodeSet) -> bool {
-        self.phase1.within(self.members, nodes)
+        self.phase1.has_quorum(self.members, nodes)
     }
 
     /// The number of members in the smallest phase 2 quorum.
     pub fn smallest_phase2_quorum(&self) -> usize {
         match &self.phase2 {
-            Family::Count(least) => usize::from(*least),
-            Family::AnyOf(sets) => sets.iter().map(|set| set.len()).min().expect("a system has quorums"),
-            Family::Weight { weights, least } => {
+            QuorumRule::Count(threshold) => usize::from(*threshold),
+            QuorumRule::AnyOf(sets) => sets.iter().map(|set| set.len()).min().expect("a system has quorums"),
+            QuorumRule::Weight { weights, threshold } => {
                 let mut heaviest = weights.clone();
                 heaviest.sort_unstable_by(|one, other| other.cmp(one));
-                let fits = |count: &usize| total(&heaviest[..*count]) >= *least;
+                let fits = |count: &usize| total(&heaviest[..*count]) >= *threshold;
                 (0..=heaviest.len()).find(fits).expect("all members together are a quorum")
             }
         }
@@ -183,19 +183,19 @@ impl QuorumSystem {
     /// A Q2 and a Q1 without a common member, if there are any.
     fn disjoint_pair(&self) -> Option<(NodeSet, NodeSet)> {
         match (&self.phase2, &self.phase1) {
-            (Family::Count(phase2), Family::Count(phase1)) => {
+            (QuorumRule::Count(phase2), QuorumRule::Count(phase1)) => {
                 // Two quorums defined by counts always intersect if and only if the sum of the counts exceeds the
                 // number of members.
                 let exceed = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
                 assert!(exceed, "a phase 1 quorum misses a phase 2 quorum");
                 None
             }
-            (Family::Weight { weights, least: phase2 }, Family::Weight { least: phase1, .. })
+            (QuorumRule::Weight { weights, threshold: phase2 }, QuorumRule::Weight { threshold: phase1, .. })
                 if u64::from(*phase2) + u64::from(*phase1) > u64::from(total(weights)) =>
             {
                 None
             }
-            (Family::AnyOf(phase2), Family::AnyOf(phase1)) => {
+            (QuorumRule::AnyOf(phase2), QuorumRule::AnyOf(phase1)) => {
                 let pairs = phase2.iter().flat_map(|q2| phase1.iter().map(move |q1| (*q2, *q1)));
                 pairs.into_iter().find(|(q2, q1)| q2.intersection(*q1).is_empty())
             }
@@ -217,30 +217,30 @@ impl QuorumSystem {
     }
 }
 
-impl Family {
+impl QuorumRule {
     /// Whether `nodes` contain a quorum.
     #[inline(always)]
-    fn within(&self, members: NodeSet, nodes: NodeSet) -> bool {
+    fn has_quorum(&self, members: NodeSet, nodes: NodeSet) -> bool {
         match self {
-            Family::Count(least) => nodes.intersection(members).len() >= usize::from(*least),
-            Family::Weight { weights, least } => weigh(weights, members, nodes) >= *least,
-            Family::AnyOf(sets) => sets.iter().any(|set| set.difference(nodes).is_empty()),
+            QuorumRule::Count(threshold) => nodes.intersection(members).len() >= usize::from(*threshold),
+            QuorumRule::Weight { weights, threshold } => weight_of(weights, members, nodes) >= *threshold,
+            QuorumRule::AnyOf(sets) => sets.iter().any(|set| set.difference(nodes).is_empty()),
         }
     }
 }
 
 /// Total weight of those `nodes` that are members.
-fn weigh(weights: &[u16], members: NodeSet, nodes: NodeSet) -> u32 {
+fn weight_of(weights: &[u16], members: NodeSet, nodes: NodeSet) -> u32 {
     let present = members.iter().zip(weights).filter(|(node, _)| nodes.contains(*node));
     present.map(|(_, weight)| u32::from(*weight)).sum()
 }
 
 /// The Q2s and Q1s of `spec`, not yet checked against each other.
-fn families(spec: &QuorumSpec, members: NodeSet) -> Result<(Family, Family), QuorumError> {
+fn quorum_rules(spec: &QuorumSpec, members: NodeSet) -> Result<(QuorumRule, QuorumRule), QuorumError> {
     let n = members.len();
     let count = |phase2: usize, phase1: usize| {
         assert!((1..=n).contains(&phase2) && (1..=n).contains(&phase1), "quorum larger than the cluster");
-        Ok((Family::Count(phase2 as u8), Family::Count(phase1 as u8)))
+        Ok((QuorumRule::Count(phase2 as u8), QuorumRule::Count(phase1 as u8)))
     };
     match spec {
         QuorumSpec::Majority => count(n / 2 + 1, n / 2 + 1),
@@ -251,38 +251,38 @@ fn families(spec: &QuorumSpec, members: NodeSet) -> Result<(Family, Family), Quo
         QuorumSpec::Fixed(_) => Err(QuorumError::Size { spec: spec.clone(), members: n }),
         QuorumSpec::Weighted { weights, phase2, phase1 } => {
             if weights.len() != n {
-                return Err(QuorumError::Shape { spec: spec.clone(), wanted: weights.len(), members: n });
+                return Err(QuorumError::Shape { spec: spec.clone(), expected: weights.len(), members: n });
             }
-            let least = *phase2.max(phase1);
-            if least > total(weights) {
-                return Err(QuorumError::InsufficientWeight { spec: spec.clone(), least, total: total(weights) });
+            let threshold = *phase2.max(phase1);
+            if threshold > total(weights) {
+                return Err(QuorumError::InsufficientWeight { spec: spec.clone(), threshold, total: total(weights) });
             }
-            let family = |least| Family::Weight { weights: weights.clone(), least };
-            Ok((family(*phase2), family(*phase1)))
+            let rule = |threshold| QuorumRule::Weight { weights: weights.clone(), threshold };
+            Ok((rule(*phase2), rule(*phase1)))
         }
         QuorumSpec::Grid { rows, columns, transposed } => {
             let (height, width) = (usize::from(*rows), usize::from(*columns));
             if height * width != n {
-                return Err(QuorumError::Shape { spec: spec.clone(), wanted: height * width, members: n });
+                return Err(QuorumError::Shape { spec: spec.clone(), expected: height * width, members: n });
             }
             let ids: Vec<NodeId> = members.iter().collect();
             let rows = ids.chunks(width).map(|row| row.iter().copied().collect()).collect();
             let columns = (0..width).map(|column| ids.iter().skip(column).step_by(width).copied().collect()).collect();
-            let (rows, columns) = (Family::AnyOf(rows), Family::AnyOf(columns));
+            let (rows, columns) = (QuorumRule::AnyOf(rows), QuorumRule::AnyOf(columns));
             Ok(if *transposed { (rows, columns) } else { (columns, rows) })
         }
         QuorumSpec::Explicit { phase2, phase1 } => {
-            let family = |sets: &Vec<NodeSet>| {
+            let rule = |sets: &Vec<NodeSet>| {
                 if !(1..=SETS_MAX).contains(&sets.len()) {
                     return Err(QuorumError::Sets(sets.len()));
                 }
                 let named = sets.iter().fold(NodeSet::EMPTY, |all, set| all.union(*set));
                 match named.difference(members).iter().next() {
                     Some(node) => Err(QuorumError::NotMember { spec: spec.clone(), node }),
-                    None => Ok(Family::AnyOf(sets.clone())),
+                    None => Ok(QuorumRule::AnyOf(sets.clone())),
                 }
             };
-            Ok((family(phase2)?, family(phase1)?))
+            Ok((rule(phase2)?, rule(phase1)?))
         }
     }
 }

@@ -86,18 +86,18 @@ impl fmt::Display for QuorumSpec {
             }
             QuorumSpec::Explicit { phase2, phase1 } => {
                 f.write_str("explicit:q2=")?;
-                write_separated(f, ",", phase2.iter().map(Joined))?;
+                write_separated(f, ",", phase2.iter().map(PlusSeparated))?;
                 f.write_str("/q1=")?;
-                write_separated(f, ",", phase1.iter().map(Joined))
+                write_separated(f, ",", phase1.iter().map(PlusSeparated))
             }
         }
     }
 }
 
 /// Prints a set in the syntax of explicit quorum systems: `0+1`.
-struct Joined<'a>(&'a NodeSet);
+struct PlusSeparated<'a>(&'a NodeSet);
 
-impl fmt::Display for Joined<'_> {
+impl fmt::Display for PlusSeparated<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_separated(f, "+", self.0.iter().map(|node| node.0))
     }

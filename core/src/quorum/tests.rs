@@ -99,7 +99,7 @@ fn each_invalid_quorum_system_has_its_own_error() {
         ("weighted:1,1,1,1/q2=0/q1=4", "the phase 2 quorum {} and the phase 1 quorum {n0 n1 n2 n3}"),
         ("grid:2x3", "needs 6 members, but there are 4"),
         ("grid:0x0", "needs 0 members, but there are 4"),
-        ("explicit:q2=0+4/q1=0", "names n4, which is not a member"),
+        ("explicit:q2=0+4/q1=0", "contains n4, which is not a member"),
         ("explicit:q2=0+1,2+3/q1=0+2,2", "the phase 2 quorum {n0 n1} and the phase 1 quorum {n2}"),
     ] {
         let error = error(text, 4);

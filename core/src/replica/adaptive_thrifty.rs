@@ -4,9 +4,11 @@
 //! member that was not needed. If members run on separate machines, that extra work delays no other member. If they
 //! share a disk, processors or an uplink, the unneeded members slow down the needed ones.
 //!
-//! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: every [`PERIOD`] batches contain a
-//! *trial* of [`BLOCK`] batches. It compares the second half of the trial, when members that were left out before have
-//! caught up, with the second half of the block before it, which ran under the same load. With enough measurements, it
+//! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: each period of [`PERIOD_BATCHES`]
+//! batches contains a *trial*, one block of [`BLOCK_BATCHES`] batches.
+//!
+//! The leader compares the second half of the trial, when members that were left out before have caught up, with the
+//! second half of the preceding block, which ran under the same load. With enough measurements, the leader
 //! switches to the other mode if that is clearly faster. One late thrifty batch loses more time than thousands of
 //! others save. So after a late batch the leader sends to all again, until new measurements favour thrifty mode.
 //!
@@ -16,9 +18,9 @@
 use crate::{ids::Index, time::Span};
 
 /// Number of consecutive batches that use the same mode.
-const BLOCK: u64 = 32;
+const BLOCK_BATCHES: u64 = 32;
 /// There is one trial in this many batches.
-const PERIOD: u64 = 16 * BLOCK;
+const PERIOD_BATCHES: u64 = 16 * BLOCK_BATCHES;
 /// Number of samples of each mode needed for a comparison, so that a few outliers do not decide it.
 const SAMPLES_MIN: u64 = 128;
 /// The other mode must be faster by at least `1 / MARGIN_DIVISOR` of the current mode's mean time.
@@ -42,38 +44,38 @@ pub(super) struct AdaptiveThrifty {
 #[derive(Clone, Copy, Debug, Default)]
 struct Samples {
     count: u64,
-    sum: u64,
+    total_ns: u64,
 }
 
 impl Samples {
     fn mean(self) -> u64 {
-        self.sum / self.count.max(1)
+        self.total_ns / self.count.max(1)
     }
 
     /// Halves the weight of past measurements.
     fn decay(&mut self) {
-        *self = Self { count: self.count / 2, sum: self.sum / 2 };
+        *self = Self { count: self.count / 2, total_ns: self.total_ns / 2 };
     }
 }
 
 impl AdaptiveThrifty {
     /// Whether the batch at `index` goes to a quorum only.
     pub(super) fn applies(&self, index: Index) -> bool {
-        let is_trial = index.0 % PERIOD / BLOCK == 1;
+        let is_trial = index.0 % PERIOD_BATCHES / BLOCK_BATCHES == 1;
         self.is_enabled != is_trial
     }
 
     /// Records that the batch at `index` took `span` from its first send until it was chosen. `thrifty` says whether it
     /// was sent to a quorum only.
     pub(super) fn record(&mut self, index: Index, thrifty: bool, span: Span) {
-        let is_measured = index.0 % PERIOD < 2 * BLOCK && index.0 % BLOCK >= BLOCK / 2;
+        let is_measured = index.0 % PERIOD_BATCHES < 2 * BLOCK_BATCHES && index.0 % BLOCK_BATCHES >= BLOCK_BATCHES / 2;
         if !is_measured {
             return;
         }
         let samples = if thrifty { &mut self.quorum_only } else { &mut self.broadcast };
         samples.count += 1;
-        samples.sum = samples
-            .sum
+        samples.total_ns = samples
+            .total_ns
             .saturating_add(self.baseline.map_or(span, |baseline| span.min(baseline.times(OUTLIER_FACTOR))).0);
         if self.quorum_only.count >= SAMPLES_MIN && self.broadcast.count >= SAMPLES_MIN {
             self.compare();
@@ -81,7 +83,7 @@ impl AdaptiveThrifty {
     }
 
     /// Records that a batch had to be sent to every member, because the quorum took too long.
-    pub(super) fn was_late(&mut self) {
+    pub(super) fn record_late_batch(&mut self) {
         *self = Self { baseline: self.baseline, ..Self::default() };
     }
 
@@ -104,7 +106,7 @@ mod tests {
     /// Simulates `periods` periods. A batch takes 500 us if it is sent to all members, and `quorum_only` us if it
     /// is sent to a quorum only.
     fn simulate(mode: &mut AdaptiveThrifty, periods: u64, quorum_only: u64) {
-        for index in (1..=periods * PERIOD).map(Index) {
+        for index in (1..=periods * PERIOD_BATCHES).map(Index) {
             let thrifty = mode.applies(index);
             // An occasional pause of the whole machine, regardless of the mode.
             let pause = if index.0 % 97 == 0 { 10_000 } else { 0 };
@@ -116,22 +118,26 @@ mod tests {
     fn faster_mode_is_used_except_in_trials() {
         let mut mode = AdaptiveThrifty::default();
         let thrifty_count =
-            |mode: &AdaptiveThrifty| (0..PERIOD).filter(|index| mode.applies(Index(*index))).count() as u64;
-        assert_eq!(thrifty_count(&mode), BLOCK);
+            |mode: &AdaptiveThrifty| (0..PERIOD_BATCHES).filter(|index| mode.applies(Index(*index))).count() as u64;
+        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
         simulate(&mut mode, 20, 480);
-        assert_eq!(thrifty_count(&mode), BLOCK, "the difference is too small");
+        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES, "the difference is too small");
         simulate(&mut mode, 40, 400);
-        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK);
+        assert_eq!(thrifty_count(&mode), PERIOD_BATCHES - BLOCK_BATCHES);
         simulate(&mut mode, 40, 490);
-        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK, "the difference is also too small to switch back");
+        assert_eq!(
+            thrifty_count(&mode),
+            PERIOD_BATCHES - BLOCK_BATCHES,
+            "the difference is also too small to switch back"
+        );
         simulate(&mut mode, 40, 600);
-        assert_eq!(thrifty_count(&mode), BLOCK);
+        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
         simulate(&mut mode, 40, 400);
-        mode.was_late();
-        assert_eq!(thrifty_count(&mode), BLOCK);
+        mode.record_late_batch();
+        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
         simulate(&mut mode, 7, 400);
-        assert_eq!(thrifty_count(&mode), BLOCK, "enabling thrifty mode again takes as long as the first time");
+        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES, "enabling thrifty mode again takes as long as the first time");
         simulate(&mut mode, 2, 400);
-        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK);
+        assert_eq!(thrifty_count(&mode), PERIOD_BATCHES - BLOCK_BATCHES);
     }
 }

@@ -7,7 +7,7 @@
 //!   [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused too, so
 //!   that its client gets the refusal in time, and no capacity goes to clients that have timed out.
 //! - *Urgent commands* keep sessions and leases alive. They leave first and do not use up the window. Their bytes
-//!   in flight are limited in proportion to the window, and each connection has a share of queued urgent bytes, beyond
+//!   in flight are limited in proportion to the window, and each connection has a quota of queued urgent bytes, beyond
 //!   which its commands count as ordinary. A few small commands bypass the queue too, so that a flood of large values
 //!   does not keep a client from taking a lock.
 //!
@@ -41,11 +41,11 @@ pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 const WINDOW_MAX: u64 = 8 << 20;
 /// Upper bound on the send window's target delay, which is otherwise a quarter of the election timeout. It is bounded
 /// because a lease refresh waits behind the commands in the send window.
-const TARGET_MAX: Span = Span::millis(125);
+const TARGET_DELAY_MAX: Span = Span::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts.
 const DELAY_MAX: u64 = 4;
 /// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
-const URGENT_SHARE: usize = 16 << 10;
+const URGENT_QUOTA_BYTES: usize = 16 << 10;
 /// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
 /// [`BYPASS_MAX`] urgent commands are waiting.
 const BYPASS_RATIO: usize = 16;
@@ -76,7 +76,7 @@ pub enum Waiter {
 impl Waiter {
     /// Whether `command` could be the one that this client waits for. Only writes have an identity to compare.
     pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
-        self.connection().is_some() && self.write() == command.write()
+        self.connection().is_some() && self.write() == command.write_key()
     }
 
     /// The session and sequence number, if the command is a write.
@@ -121,7 +121,7 @@ impl Request {
     /// The maximum size of the command in a batch, in bytes.
     #[inline]
     fn size(&self) -> usize {
-        self.command.size_with(self.caller.borrowed())
+        self.command.size_with_caller(self.caller.borrowed())
     }
 
     /// The longest expected queueing delay at which this request is still admitted.
@@ -136,8 +136,8 @@ pub(super) struct Queued {
     arrived: Time,
     /// The command's queue number, assigned on arrival. Numbers increase from the front of each queue to the back.
     number: u64,
-    /// The connection whose share of urgent bytes this command counts against.
-    share: Option<ConnectionId>,
+    /// The connection whose quota of urgent bytes this command counts against.
+    quota_owner: Option<ConnectionId>,
 }
 
 impl Queued {
@@ -148,14 +148,14 @@ impl Queued {
 }
 
 /// The room that is left in a batch.
-pub(super) struct Room {
+pub(super) struct BatchCapacity {
     commands: usize,
     bytes: usize,
     /// The origin of the batch's commands, set by the first command: see [`origin_of`].
     pub(super) origin: Option<Option<NodeId>>,
 }
 
-impl Room {
+impl BatchCapacity {
     pub(super) fn new(commands: usize, bytes: usize) -> Self {
         Self { commands, bytes, origin: None }
     }
@@ -227,17 +227,17 @@ pub(super) struct Backlog {
     /// together.
     overloaded_until: Time,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
-    shares: BTreeMap<ConnectionId, usize>,
+    urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
     /// For each group of urgent commands in flight: the number it was sent under, and its size in bytes. The send
     /// window does not count these commands.
-    urgent_flights: VecDeque<(u64, u64)>,
-    urgent_in_flight: u64,
+    urgent_sends: VecDeque<(u64, u64)>,
+    urgent_bytes_in_flight: u64,
 }
 
 impl Backlog {
     pub(super) fn new(options: &Options) -> Self {
-        let target = Span(options.election_timeout.0 / 4).min(TARGET_MAX);
+        let target = Span(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
         Self {
             urgent: VecDeque::new(),
             ordinary: VecDeque::new(),
@@ -246,10 +246,10 @@ impl Backlog {
             writes: RequestNumbers::default(),
             registrations: BTreeSet::new(),
             overloaded_until: Time::ZERO,
-            shares: BTreeMap::new(),
+            urgent_bytes_by_connection: BTreeMap::new(),
             window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
-            urgent_flights: VecDeque::new(),
-            urgent_in_flight: 0,
+            urgent_sends: VecDeque::new(),
+            urgent_bytes_in_flight: 0,
         }
     }
 
@@ -293,7 +293,7 @@ impl Backlog {
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of that attempt, or
     /// `None` if it is no longer queued.
-    pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
+    pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
             let position = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
@@ -303,13 +303,15 @@ impl Backlog {
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
     }
 
-    /// Queues a request, or refuses it. `others` is the number of further commands that count against `queue_max`.
+    /// Queues a request, or refuses it. `other_commands` also count against `queue_max`.
     #[inline]
-    pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, others: usize, mut request: Request) {
+    pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
         let (size, connection) = (request.size(), request.waiter.connection());
         request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
-            && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
-        if let Some(retry_after) = self.overload_delay(turn.now, options, others, &request) {
+            && connection
+                .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
+                .is_none_or(|used| *used < URGENT_QUOTA_BYTES);
+        if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, &request) {
             if self.is_congested(turn.now) {
                 self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
             }
@@ -331,12 +333,12 @@ impl Backlog {
         {
             self.registrations.insert((connection, request));
         }
-        let share = connection.filter(|_| request.is_urgent);
-        if let Some(connection) = share {
-            *self.shares.entry(connection).or_default() += size;
+        let quota_owner = connection.filter(|_| request.is_urgent);
+        if let Some(connection) = quota_owner {
+            *self.urgent_bytes_by_connection.entry(connection).or_default() += size;
         }
         let queue = if request.is_urgent { &mut self.urgent } else { &mut self.ordinary };
-        queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, share });
+        queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
     }
 
     /// Whether a command of `size` bytes is small enough, compared with the queued commands, to bypass them without
@@ -351,11 +353,17 @@ impl Backlog {
 
     /// How long the client should wait before it retries this request; `None` if the queue has room for it now.
     #[inline]
-    fn overload_delay(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
+    fn retry_after_if_overloaded(
+        &self,
+        now: Time,
+        options: &Options,
+        other_commands: usize,
+        request: &Request,
+    ) -> Option<Span> {
         // Urgent commands have their own limits, so ordinary ones cannot crowd them out.
         let is_full = match request.is_urgent {
             true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
-            false => self.len() + others >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
+            false => self.len() + other_commands >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
         };
         let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
         if request.is_urgent || !is_overloaded {
@@ -373,7 +381,7 @@ impl Backlog {
 
     #[inline]
     pub(super) fn may_send_urgent(&self) -> bool {
-        !self.urgent.is_empty() && self.urgent_in_flight < self.urgent_limit()
+        !self.urgent.is_empty() && self.urgent_bytes_in_flight < self.urgent_limit()
     }
 
     fn urgent_limit(&self) -> u64 {
@@ -410,19 +418,19 @@ impl Backlog {
         &mut self,
         options: &Options,
         number: u64,
-        room: &mut Room,
+        room: &mut BatchCapacity,
         mut take: impl FnMut(Queued),
     ) {
-        let before = self.urgent_in_flight;
+        let before = self.urgent_bytes_in_flight;
         while self.may_send_urgent()
             && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
         {
-            self.urgent_in_flight += queued.request.size() as u64;
+            self.urgent_bytes_in_flight += queued.request.size() as u64;
             self.release(&queued);
             take(queued);
         }
-        if self.urgent_in_flight > before {
-            self.urgent_flights.push_back((number, self.urgent_in_flight - before));
+        if self.urgent_bytes_in_flight > before {
+            self.urgent_sends.push_back((number, self.urgent_bytes_in_flight - before));
         }
     }
 
@@ -433,7 +441,7 @@ impl Backlog {
         turn: &mut Turn,
         options: &Options,
         number: u64,
-        room: &mut Room,
+        room: &mut BatchCapacity,
         mut take: impl FnMut(Queued),
     ) -> u64 {
         if !self.may_send_ordinary(turn.now) {
@@ -442,7 +450,7 @@ impl Backlog {
         let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         loop {
-            self.expire_first(turn);
+            self.expire_front(turn);
             let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
@@ -466,8 +474,8 @@ impl Backlog {
     /// Records that the urgent commands sent under numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge_urgent(&mut self, number: u64) {
-        while let Some((_, bytes)) = self.urgent_flights.pop_front_if(|(sent, _)| *sent <= number) {
-            self.urgent_in_flight -= bytes;
+        while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
+            self.urgent_bytes_in_flight -= bytes;
         }
     }
 
@@ -485,7 +493,7 @@ impl Backlog {
 
     /// Refuses the expired commands at the front of the ordinary queue.
     #[inline]
-    pub(super) fn expire_first(&mut self, turn: &mut Turn) {
+    pub(super) fn expire_front(&mut self, turn: &mut Turn) {
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
             self.release(&queued);
             self.finish(&queued.request.waiter);
@@ -528,14 +536,14 @@ impl Backlog {
     }
 
     /// Subtracts a command that has left its queue from the counts.
-    fn release(&mut self, Queued { request, share, .. }: &Queued) {
+    fn release(&mut self, Queued { request, quota_owner, .. }: &Queued) {
         self.bytes -= request.size();
-        if let Some(connection) = *share
-            && let Some(used) = self.shares.get_mut(&connection)
+        if let Some(connection) = *quota_owner
+            && let Some(used) = self.urgent_bytes_by_connection.get_mut(&connection)
         {
             *used -= request.size();
             if *used == 0 {
-                self.shares.remove(&connection);
+                self.urgent_bytes_by_connection.remove(&connection);
             }
         }
     }

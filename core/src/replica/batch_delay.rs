@@ -39,7 +39,7 @@ pub(super) struct BatchDelay {
 
 impl BatchDelay {
     /// A request has arrived; `in_flight` requests are now in progress.
-    pub(super) fn arrived(&mut self, now: Time, in_flight: usize) {
+    pub(super) fn record_arrival(&mut self, now: Time, in_flight: usize) {
         if in_flight == 1 && now.since(self.last_executed) > THINK_TIME_MAX {
             self.peaks = [0; 2];
         }
@@ -47,7 +47,7 @@ impl BatchDelay {
     }
 
     /// A batch is proposed.
-    pub(super) fn proposed(&mut self) {
+    pub(super) fn record_proposal(&mut self) {
         self.batches += 1;
         if self.batches == BATCHES_PER_PERIOD {
             (self.peaks, self.batches) = ([self.peaks[1], 0], 0);
@@ -55,7 +55,7 @@ impl BatchDelay {
     }
 
     /// A batch was executed `span` after its proposal.
-    pub(super) fn executed(&mut self, now: Time, span: Span) {
+    pub(super) fn record_execution(&mut self, now: Time, span: Span) {
         self.last_executed = now;
         self.average_latency =
             Span((self.average_latency.0.saturating_mul(AVERAGE_WEIGHT).saturating_add(span.0)) / (AVERAGE_WEIGHT + 1));
@@ -76,9 +76,9 @@ mod tests {
     fn after_batches(sizes: &[usize]) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
         for in_flight in sizes {
-            batch_delay.arrived(Time::ZERO, *in_flight);
-            batch_delay.proposed();
-            batch_delay.executed(Time::ZERO, Span::micros(600));
+            batch_delay.record_arrival(Time::ZERO, *in_flight);
+            batch_delay.record_proposal();
+            batch_delay.record_execution(Time::ZERO, Span::micros(600));
         }
         batch_delay
     }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn delay_is_capped_at_one_millisecond() {
         let mut batch_delay = after_batches(&[8; 100]);
-        (0..100).for_each(|_| batch_delay.executed(Time::ZERO, Span::millis(80)));
+        (0..100).for_each(|_| batch_delay.record_execution(Time::ZERO, Span::millis(80)));
         assert_eq!(batch_delay.delay(1), DELAY_MAX);
     }
 
@@ -106,8 +106,8 @@ mod tests {
     fn peak_concurrency_expires() {
         let (mut batch_delay, mut batches) = (after_batches(&[64; 100]), 0);
         while batch_delay.delay(1) > Span::ZERO {
-            batch_delay.arrived(Time::ZERO, 1);
-            batch_delay.proposed();
+            batch_delay.record_arrival(Time::ZERO, 1);
+            batch_delay.record_proposal();
             batches += 1;
         }
         assert!((BATCHES_PER_PERIOD..=2 * BATCHES_PER_PERIOD).contains(&batches), "{batches}");
@@ -116,9 +116,9 @@ mod tests {
     #[test]
     fn idle_period_resets_peak_concurrency() {
         let mut batch_delay = after_batches(&[64; 100]);
-        batch_delay.arrived(Time::ZERO + THINK_TIME_MAX, 1);
+        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX, 1);
         assert!(batch_delay.delay(1) > Span::ZERO);
-        batch_delay.arrived(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);
+        batch_delay.record_arrival(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);
         assert_eq!(batch_delay.delay(1), Span::ZERO);
     }
 }

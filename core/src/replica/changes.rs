@@ -53,7 +53,7 @@ impl Replica {
     ) {
         let result = match self.forwards_to().filter(|_| self.forwards_for(client.0)) {
             _ if matches!(self.role, Role::Leader(_)) => {
-                self.take_change(turn, &change, force).map_err(Refusal::NoChange)
+                self.queue_change(turn, &change, force).map_err(Refusal::NoChange)
             }
             None => Err(self.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
@@ -73,7 +73,7 @@ impl Replica {
         let latest = match &mut self.role {
             // Changes share a lane with urgent commands, so the message numbers of both arrive in order.
             Role::Leader(leader) if leader.view == view => {
-                leader.forwarded.entry((from, true)).or_insert((Incarnation(0), 0))
+                leader.last_forward_nonces.entry((from, true)).or_insert((Incarnation(0), 0))
             }
             _ => return turn.ignore(Ignored::OldView),
         };
@@ -81,7 +81,7 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         *latest = nonce;
-        let refusal = self.take_change(turn, &change, force).err().map(String::into_boxed_str);
+        let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
         turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }) });
         turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
     }
@@ -100,8 +100,8 @@ impl Replica {
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
-    fn take_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
-        let epoch_config = self.log.history().ahead(self.log.commit_index());
+    fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
+        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
         if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
             // A repeated request.
             return Ok(());
@@ -112,31 +112,31 @@ impl Replica {
         if !members.contains(self.me) {
             return Err(match self.transfer_before_removal(turn, members) {
                 Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.me),
-                None => format!("{} leads, and none of the members that stay answers it", self.me),
+                None => format!("{} is the leader, and none of the remaining members responds", self.me),
             });
         }
         self.check_voters(turn.now, self.role.leader(), &changed, &change.disks, force)?;
-        self.role.leader_mut().change = Some(Batch::change(change));
+        self.role.leader_mut().pending_change = Some(Batch::change(change));
         Ok(())
     }
 
     /// The configuration after the change, provided that the change is valid and no other change is in progress.
     fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
         let in_flight = (self.log.commit_index().next().0..=leader.window.last().0).map(Index);
-        let is_changing = || in_flight.clone().any(|index| self.log.held(index).is_change());
-        if !leader.opened || leader.successor.is_some() {
+        let is_changing = || in_flight.clone().any(|index| self.log.accepted_batch(index).is_change());
+        if !leader.is_window_open || leader.successor.is_some() {
             return Err("the leader is changing".to_string());
         }
-        if leader.change.is_some() || self.boundary().is_some() || is_changing() {
+        if leader.pending_change.is_some() || self.epoch_boundary().is_some() || is_changing() {
             return Err(CHANGE_IN_PROGRESS.to_string());
         }
         if change.epoch != self.epoch().next() {
             return Err(format!("epoch {} is in force, so {} cannot be the next one", self.epoch(), change.epoch));
         }
         if change.epoch > View::EPOCH_MAX {
-            return Err(format!("it can change at most {} times", View::EPOCH_MAX));
+            return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
         }
-        let changed = self.configuration.changed_by(change).map_err(|error| error.to_string())?;
+        let changed = self.configuration.with_change(change).map_err(|error| error.to_string())?;
         if changed.lease() != self.configuration.lease() {
             self.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.me))?;
         }
@@ -150,7 +150,7 @@ impl Replica {
         }
         let affected = changed.quorums().members().union(self.links.verified());
         match affected.iter().find(|id| self.links.is_older_than(*id, level)) {
-            Some(old) => Err(format!("the program of {old} is too old for this change; upgrade it first")),
+            Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
             None => Ok(()),
         }
     }
@@ -194,7 +194,7 @@ impl Replica {
             return Err(format!("disk {disk} is not up to date yet"));
         }
         match self.links.voter(id).filter(|_| id == self.me || self.acked_recently(leader, now, id)) {
-            Some(before) => Err(format!("{id} answers, with disk {before}; stop that process first")),
+            Some(before) => Err(format!("{id} is still running with disk {before}; stop that process first")),
             None => Ok(()),
         }
     }
@@ -204,7 +204,7 @@ impl Replica {
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let recent = now - self.options.election_timeout;
         self.links.status(id).is_some_and(|(status, at)| {
-            let is_close = leader.has_samples() && !leader.committed_before(status.commit_index.next());
+            let is_close = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
             let has_all = status.commit_index >= self.log.commit_index();
             status.wants_vote && status.epoch == self.epoch() && at >= recent && (is_close || has_all)
         })

@@ -91,12 +91,12 @@ impl Decision {
     }
 }
 
-/// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` was sent.
+/// Decides index `k` from the complete answers. Everything up to `known_chosen` was chosen before `Prepare` was sent.
 /// `fetched` is a batch fetched for `k`, because an answer may carry only the digest.
 pub fn decide(
     k: Index,
     quorums: &QuorumSystem,
-    known: Index,
+    known_chosen: Index,
     answers: &BTreeMap<NodeId, Answer>,
     fetched: Option<&Batch>,
 ) -> Decision {
@@ -148,16 +148,16 @@ pub fn decide(
     let hides = is_lost || quorums.has_phase2_quorum(hiding);
     match highest {
         _ if hides => compacted.map_or(Decision::Wait, Decision::Install),
-        Some((_, digest)) if k <= known => with_batch(Decision::Committed, digest),
+        Some((_, digest)) if k <= known_chosen => with_batch(Decision::Committed, digest),
         Some((_, digest)) => with_batch(Decision::Propose, digest),
-        None if compacted.is_none() && !chosen && k > known => Decision::Propose(Batch::noop()),
+        None if compacted.is_none() && !chosen && k > known_chosen => Decision::Propose(Batch::noop()),
         None => compacted.map_or(Decision::Wait, Decision::Install),
     }
 }
 
 /// Whether nothing can be chosen beyond the last index in any answer. Only members that did not answer, or cannot
 /// identify every lost record, could hide something there.
-pub fn tail_is_clear(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> bool {
+pub fn rules_out_later_entries(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> bool {
     let clear: NodeSet =
         answers.iter().filter(|(_, answer)| answer.complete && !answer.loss).map(|(node, _)| *node).collect();
     !quorums.has_phase2_quorum(quorums.members().difference(clear))

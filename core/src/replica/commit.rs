@@ -45,13 +45,13 @@ pub(super) struct CommitTracker {
     /// Everything up to here is chosen, whether or not the batches are here.
     commit_index: Index,
     /// The highest index known to be chosen.
-    chosen: Index,
+    highest_chosen: Index,
     /// The highest commit index seen in messages of one view, and that view.
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
     counter: u64,
     /// Ring distance of the last member that returned no entries. Reset to zero when a fetch advances the commit index.
-    /// See [`Replica::neighbour`].
+    /// See [`Replica::next_in_ring`].
     ring_position: u8,
     /// Members that are not asked first: they did not answer, or were slow to report that they have nothing.
     silent: NodeSet,
@@ -72,18 +72,18 @@ struct Fetch {
 }
 
 /// The log is incomplete: recovery could not identify every lost record, so any index may have lost a record. Repair
-/// ends when everything up to `until` is committed here. `until` is one window above a leader's commit index, taken
-/// from the answer to a request of this incarnation.
+/// ends when everything up to `repair_target` is committed here. The target is one window above a leader's commit
+/// index, taken from the answer to a request of this incarnation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Incomplete {
-    until: Option<Index>,
+pub(super) struct IncompleteLog {
+    repair_target: Option<Index>,
 }
 
 impl CommitTracker {
     pub(super) fn new(commit_index: Index) -> Self {
         Self {
             commit_index,
-            chosen: commit_index,
+            highest_chosen: commit_index,
             view_commit_index: (View::ZERO, Index::ZERO),
             fetch: None,
             counter: 0,
@@ -100,13 +100,13 @@ impl CommitTracker {
     }
 
     /// The highest index known to be chosen.
-    pub(super) fn chosen(&self) -> Index {
-        self.chosen
+    pub(super) fn highest_chosen(&self) -> Index {
+        self.highest_chosen
     }
 
     /// Records that `index` is chosen.
     pub(super) fn note_chosen(&mut self, index: Index) {
-        self.chosen = self.chosen.max(index);
+        self.highest_chosen = self.highest_chosen.max(index);
     }
 
     /// The highest commit index seen in messages of `view`.
@@ -169,12 +169,17 @@ impl Replica {
         let commit_index = self.log.commit_index();
         if let Role::Leader(leader) = &mut self.role {
             leader.window.retire(commit_index);
-            if !leader.plan.is_empty() {
-                self.recover(turn);
+            if !leader.recovery_plan.is_empty() {
+                self.propose_recovered_range(turn);
             }
         }
-        if self.incomplete.as_ref().and_then(|incomplete| incomplete.until).is_some_and(|until| commit_index >= until) {
-            self.incomplete = None;
+        if self
+            .incomplete_log
+            .as_ref()
+            .and_then(|incomplete| incomplete.repair_target)
+            .is_some_and(|until| commit_index >= until)
+        {
+            self.incomplete_log = None;
             self.log.make_certain();
             self.recorded_commit_index = commit_index;
             turn.journal.append(Record::CommitIndex { index: commit_index });
@@ -183,7 +188,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn chosen(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, digest: Digest) {
+    pub(super) fn chosen_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, digest: Digest) {
         if index == Index::ZERO {
             return turn.ignore(Ignored::OutOfRange);
         }
@@ -268,23 +273,23 @@ impl Replica {
 
     /// Whether batches are missing that are known to be chosen.
     pub fn lacks_batches(&self) -> bool {
-        self.commits.chosen > self.log.commit_index()
+        self.commits.highest_chosen > self.log.commit_index()
     }
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode another
-    /// member may be asked instead: see [`Replica::neighbour`].
+    /// member may be asked instead: see [`Replica::next_in_ring`].
     pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
-        let incomplete = self.incomplete.as_ref().is_some_and(|incomplete| incomplete.until.is_none());
+        let incomplete = self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
         let missing = self.lacks_batches() || incomplete;
         // Fetched batches are journalled, so a replica with a slow disk fetches later.
-        if self.commits.fetch.is_some() || !missing || self.receives_snapshot() || turn.journal.is_behind() {
+        if self.commits.fetch.is_some() || !missing || self.is_snapshot_arriving() || turn.journal.is_backlogged() {
             return;
         }
         if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
             return;
         }
         let from = self.log.commit_index().next();
-        let to = self.last_fetchable(turn, self.commits.chosen.max(from));
+        let to = self.last_fetchable(turn, self.commits.highest_chosen.max(from));
         if to < from {
             return;
         }
@@ -293,7 +298,7 @@ impl Replica {
         let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader needs its requests to see whether it is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
-        let peer = if uses_ring { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
+        let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
             return;
         }
@@ -312,8 +317,8 @@ impl Replica {
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
-    fn neighbour(&mut self, now: Time) -> Option<NodeId> {
-        let reachable = self.sources();
+    fn next_in_ring(&mut self, now: Time) -> Option<NodeId> {
+        let reachable = self.fetch_sources();
         let answering = reachable.difference(self.commits.silent_at(now, self.options.election_timeout));
         let step = |node: &NodeId| ring_step(self.me, *node);
         let further = answering.iter().filter(|node| step(node) > self.commits.ring_position).min_by_key(step);
@@ -350,10 +355,11 @@ impl Replica {
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
-        let incomplete = self.incomplete.as_ref().is_some_and(|incomplete| incomplete.until.is_none());
-        let reachable = self.sources();
+        let incomplete = self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
+        let reachable = self.fetch_sources();
         let answering = reachable.difference(self.commits.silent_at(turn.now, self.options.election_timeout));
-        let leader = self.following.filter(|leader| *leader != self.me && (incomplete || answering.contains(*leader)));
+        let leader =
+            self.followed_leader.filter(|leader| *leader != self.me && (incomplete || answering.contains(*leader)));
         let next = || next_after(answering, last).or_else(|| next_after(reachable, last));
         if let Some(peer) = leader.or_else(next) {
             self.fetch_if_missing(turn, peer);
@@ -372,7 +378,7 @@ impl Replica {
         if first == Index::ZERO || last < first {
             return turn.ignore(Ignored::OutOfRange);
         }
-        if matches!(&self.role, Role::Leader(leader) if leader.committed_before(first)) {
+        if matches!(&self.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
             self.links.record_lag(from, turn.now);
         }
         if first <= self.log.base() {
@@ -392,7 +398,7 @@ impl Replica {
             }
         }
         let leading = match &self.role {
-            Role::Leader(leader) if leader.opened => Some(Box::new((leader.view, self.log.commit_index()))),
+            Role::Leader(leader) if leader.is_window_open => Some(Box::new((leader.view, self.log.commit_index()))),
             _ => None,
         };
         turn.send(NodeSet::only(from), PeerMessage::Entries { nonce, leading, entries });
@@ -421,15 +427,15 @@ impl Replica {
         let slow = took > self.commits.fetch_timeout.max(self.options.heartbeat);
         self.commits.fetch_timeout = took.times(2).min(longest);
         if let Role::Leader(leader) = &self.role
-            && entries
-                .iter()
-                .any(|(index, batch)| leader.is_overtaken_by(*index, batch) || self.may_outrun(leader, *index))
+            && entries.iter().any(|(index, batch)| {
+                leader.is_overtaken_by(*index, batch) || self.may_break_exclusivity(leader, *index)
+            })
         {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let before = self.log.commit_index();
         for (index, batch) in &entries {
-            if self.log.within_reach(*index) {
+            if self.log.is_within_gap_limit(*index) {
                 self.learn_batch(turn, *index, batch, Learned::Fetched);
             }
         }
@@ -461,14 +467,14 @@ impl Replica {
     /// every lost record is at most one window above `commit_index`.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
-        if let Some(incomplete) = &mut self.incomplete {
-            incomplete.until.get_or_insert(commit_index.plus(window));
+        if let Some(incomplete) = &mut self.incomplete_log {
+            incomplete.repair_target.get_or_insert(commit_index.plus(window));
         }
     }
 
     fn set_own_repair_target(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
-        if matches!(&self.role, Role::Leader(leader) if leader.opened) {
+        if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {
             self.set_repair_target(commit_index);
             let until = self.incomplete_until();
             if let Role::Leader(leader) = &mut self.role {
@@ -481,7 +487,7 @@ impl Replica {
     /// The index up to which everything must be committed here to complete the repair of the log. An unreadable record
     /// counts as well: if its batch was never chosen, only a new batch at its index replaces it.
     pub(super) fn incomplete_until(&self) -> Option<Index> {
-        self.incomplete.as_ref().and_then(|incomplete| incomplete.until).max(self.log.last_unknown())
+        self.incomplete_log.as_ref().and_then(|incomplete| incomplete.repair_target).max(self.log.last_unknown())
     }
 }
 

@@ -12,7 +12,8 @@
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
 //! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
-//! or follows, so it counts as contact only for [`GRACE`] election timeouts after the last message that proved it.
+//! or follows, so it counts as contact only for [`BULK_GRACE_TIMEOUTS`] election timeouts after the last
+//! message that proved it.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -24,7 +25,7 @@ use crate::{
 use alloc::collections::BTreeMap;
 
 /// How long bulk data counts as contact with a peer, in election timeouts.
-const GRACE: u64 = 16;
+const BULK_GRACE_TIMEOUTS: u64 = 16;
 
 /// The links on which bulk data has moved since they came up.
 pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
@@ -32,13 +33,13 @@ pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BulkTransfer {
     /// When bulk data last moved.
-    moved: Time,
+    last_activity_at: Time,
     /// When the last probe was sent; `None` once it is answered.
-    probed: Option<Time>,
+    probed_at: Option<Time>,
     /// Answers to requests that were sent before this time have either arrived or been lost.
-    drained: Time,
+    drained_before: Time,
     /// The batches up to this index have either arrived or been lost.
-    delivered: Index,
+    delivered_until: Index,
 }
 
 impl Replica {
@@ -47,17 +48,17 @@ impl Replica {
         if !self.is_peer(peer) || !self.links.is_known(peer) {
             return turn.ignore(Ignored::Unverified);
         }
-        let (now, grace) = (turn.now, self.grace());
-        self.transfers.entry(peer).or_default().moved = now;
+        let (now, grace) = (turn.now, self.bulk_grace_period());
+        self.bulk_transfers.entry(peer).or_default().last_activity_at = now;
         self.bulk_activity_at = Some(now);
         match &mut self.role {
             Role::Leader(leader) => {
-                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received) < grace) {
-                    ack.at = now;
+                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
+                    ack.heard_at = now;
                 }
             }
-            Role::Follower if self.following == Some(peer) && now < self.trusted_until => {
-                self.contact = now;
+            Role::Follower if self.followed_leader == Some(peer) && now < self.bulk_contact_until => {
+                self.last_contact = now;
                 self.reset_election_timer(turn);
             }
             Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
@@ -67,13 +68,15 @@ impl Replica {
         }
     }
 
-    pub(super) fn grace(&self) -> Span {
-        self.options.election_timeout.times(GRACE)
+    pub(super) fn bulk_grace_period(&self) -> Span {
+        self.options.election_timeout.times(BULK_GRACE_TIMEOUTS)
     }
 
     /// The state of the link to `peer`, if bulk data has moved on it within an election timeout.
-    fn transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
-        self.transfers.get(&peer).filter(|transfer| now.since(transfer.moved) < self.options.election_timeout)
+    fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
+        self.bulk_transfers
+            .get(&peer)
+            .filter(|transfer| now.since(transfer.last_activity_at) < self.options.election_timeout)
     }
 
     /// Whether this replica lacks chosen batches, and bulk data was still moving shortly before the leader fell silent.
@@ -84,7 +87,8 @@ impl Replica {
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
     pub(super) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
-        let may_be = self.transfer(turn.now, peer).is_some_and(|transfer| transfer.drained <= requested_at);
+        let may_be =
+            self.active_transfer(turn.now, peer).is_some_and(|transfer| transfer.drained_before <= requested_at);
         if may_be {
             self.probe(turn, peer);
         }
@@ -94,36 +98,37 @@ impl Replica {
     /// The highest chosen index that may be fetched, because its batch is no longer in flight from the leader. If no
     /// batch up to that index is missing, sends a probe to raise this limit.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
-        let leader = self.following.filter(|_| self.links.votes());
-        let Some((leader, transfer)) = leader.and_then(|leader| Some((leader, self.transfer(turn.now, leader)?)))
+        let leader = self.followed_leader.filter(|_| self.links.votes());
+        let Some((leader, transfer)) =
+            leader.and_then(|leader| Some((leader, self.active_transfer(turn.now, leader)?)))
         else {
             return chosen;
         };
-        let delivered = transfer.delivered.min(chosen);
+        let delivered_until = transfer.delivered_until.min(chosen);
         // Each `ProbeAck` calls this function again, so a probe is sent only if there is a later index to ask about.
-        if delivered <= self.log.commit_index() && transfer.delivered < self.commits.chosen() {
+        if delivered_until <= self.log.commit_index() && transfer.delivered_until < self.commits.highest_chosen() {
             self.probe(turn, leader);
         }
-        delivered
+        delivered_until
     }
 
     fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
         let interval = self.retry_interval();
-        let transfer = self.transfers.entry(peer).or_default();
-        if transfer.probed.is_none_or(|at| turn.now.since(at) >= interval) {
-            transfer.probed = Some(turn.now);
-            let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.chosen() };
+        let transfer = self.bulk_transfers.entry(peer).or_default();
+        if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
+            transfer.probed_at = Some(turn.now);
+            let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.highest_chosen() };
             turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
         }
     }
 
     pub(super) fn probe_acked(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
-        let transfer = self.transfers.get_mut(&from).filter(|_| probe.incarnation == self.incarnation);
+        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == self.incarnation);
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
-        transfer.probed.take_if(|at| *at <= probe.sent);
-        transfer.drained = transfer.drained.max(probe.sent.min(turn.now));
-        transfer.delivered = transfer.delivered.max(probe.chosen.min(self.commits.chosen()));
-        if self.following == Some(from) {
+        transfer.probed_at.take_if(|at| *at <= probe.sent);
+        transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
+        transfer.delivered_until = transfer.delivered_until.max(probe.chosen.min(self.commits.highest_chosen()));
+        if self.followed_leader == Some(from) {
             self.fetch_if_missing(turn, from);
         }
     }

@@ -28,7 +28,7 @@ use super::{
     retry_interval,
     timers::Timer,
     turn::Turn,
-    window::{Copies, Window},
+    window::{ResentCopies, Window},
 };
 use crate::{
     batch::Batch,
@@ -43,7 +43,7 @@ use crate::{
 use alloc::collections::BTreeMap;
 
 /// A member that has missed this many heartbeats in a row is not asked first.
-const HEALTHY_BEATS: u64 = 4;
+const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
 pub(super) struct Proposal {
@@ -73,7 +73,7 @@ struct Delegation {
     targets: Option<NodeSet>,
     sent: Time,
     resent: u32,
-    copies: Copies,
+    copies: ResentCopies,
 }
 
 impl Delegations {
@@ -94,8 +94,8 @@ impl Replica {
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             Delegate::Rotate(most) => {
                 let leader = self.role.leader_mut();
-                leader.delegated += 1;
-                let turn = leader.delegated;
+                leader.delegation_count += 1;
+                let turn = leader.delegation_count;
                 let delegates: NodeSet = self.delegates(now).take(usize::from(most)).collect();
                 let position = turn.checked_rem(delegates.len() as u64);
                 position.and_then(|position| delegates.iter().nth(position as usize))
@@ -106,7 +106,7 @@ impl Replica {
 
     /// The replica that takes over a proposal which the delegates in `tried` did not finish. The leader itself comes
     /// last.
-    pub(super) fn replacement(&self, now: Time, tried: NodeSet) -> NodeId {
+    pub(super) fn replacement_coordinator(&self, now: Time, tried: NodeSet) -> NodeId {
         let Delegate::Rotate(most) = self.options.delegate else { return self.me };
         let mut others = self.delegates(now).take(usize::from(most));
         others.find(|node| !tried.contains(*node)).unwrap_or(self.me)
@@ -115,7 +115,7 @@ impl Replica {
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate holds up every later one.
     fn delegates(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let trusted = self.by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
+        let trusted = self.peers_by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
         let middle = trusted.clone().count().saturating_sub(1) / 2;
         let longest = trusted.clone().nth(middle).map_or(0, |(lag, _)| lag);
         trusted.take_while(move |(lag, _)| *lag <= longest).map(|(_, node)| node)
@@ -123,7 +123,7 @@ impl Replica {
 
     /// Healthy members with their lag, the fastest first. Ties are ordered by id, starting after this node's id, so
     /// that different nodes prefer different members.
-    pub(super) fn by_latency(&self, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
+    pub(super) fn peers_by_latency(&self, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, self.me); MEMBERS_MAX];
         let mut count = 0;
         for node in self.others().iter().filter(|node| self.is_healthy(now, *node)) {
@@ -152,9 +152,9 @@ impl Replica {
     }
 
     pub(super) fn acked_recently(&self, leader: &Leader, now: Time, node: NodeId) -> bool {
-        let timeout = self.options.heartbeat.times(HEALTHY_BEATS);
+        let timeout = self.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
         let is_recent = |at: Time| now.since(at) < timeout;
-        is_recent(leader.since) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.at))
+        is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.heard_at))
     }
 
     // ---- Leader and delegate: late proposals.
@@ -177,7 +177,7 @@ impl Replica {
             Role::Leader(leader) => Some(&leader.window),
             _ => None,
         };
-        let proposed = proposed.into_iter().flat_map(Window::waiting).map(|(_, slot)| slot);
+        let proposed = proposed.into_iter().flat_map(Window::unchosen).map(|(_, slot)| slot);
         let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.targets.is_some() || slot.coordinator != me));
         let sent = running.chain(proposed.map(|slot| slot.sent));
         // A proposal that is late but not retransmitted yet waits for the regular retry timer.
@@ -194,11 +194,13 @@ impl Replica {
     pub(super) fn initial_acceptors(&self, now: Time, index: Index, holders: NodeSet) -> Option<NodeSet> {
         let is_thrifty = match (self.options.thrifty, &self.role) {
             (Thrifty::On, _) => true,
-            (Thrifty::Auto, Role::Leader(leader)) => index > leader.recovered && leader.adaptive_thrifty.applies(index),
+            (Thrifty::Auto, Role::Leader(leader)) => {
+                index > leader.recovered_until && leader.adaptive_thrifty.applies(index)
+            }
             _ => false,
         };
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        let is_thrifty = is_thrifty && self.boundary().is_none() && !self.is_overloaded_by_forwards(now);
+        let is_thrifty = is_thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
@@ -212,7 +214,7 @@ impl Replica {
     fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
         let quorums = self.configuration.quorums();
         let mut quorum = holders;
-        for (_, node) in self.by_latency(now) {
+        for (_, node) in self.peers_by_latency(now) {
             if quorums.has_phase2_quorum(quorum) {
                 break;
             }
@@ -233,12 +235,12 @@ impl Replica {
 
     // ---- The delegate.
 
-    pub(super) fn delegated(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+    pub(super) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
         let Proposal { view, index, batch, commit_index } = proposal;
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if !self.admits(turn, from, view, index, commit_index) {
+        if !self.admit_proposal(turn, from, view, index, commit_index) {
             return;
         }
         let (me, digest, running) = (self.me, batch.digest(), &self.delegations.running);
@@ -251,7 +253,7 @@ impl Replica {
         let holders = accepted.with(me).with(from);
         let targets = self.initial_acceptors(turn.now, index, holders);
         let running = &mut self.delegations.running;
-        let (sent, copies) = (turn.now, Copies::default());
+        let (sent, copies) = (turn.now, ResentCopies::default());
         running.insert(index, Delegation { digest, commit_index, accepted, targets, sent, resent: 0, copies });
         if targets.is_some() {
             self.arm_overdue_timer(turn.now);
@@ -337,9 +339,9 @@ impl Replica {
             }
             (running.sent, running.resent) = (turn.now, running.resent + 1);
             turn.note(Note::Retransmitted { index });
-            let (batch, commit_index) = (log.held(index).clone(), running.commit_index);
+            let (batch, commit_index) = (log.accepted_batch(index).clone(), running.commit_index);
             let accept = Accept { view, index, batch, commit_index, coordinator: me };
-            turn.send(others.difference(running.accepted), accept.repetition(running.resent));
+            turn.send(others.difference(running.accepted), accept.retransmission(running.resent));
         }
     }
 }

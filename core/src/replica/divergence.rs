@@ -46,7 +46,7 @@ impl Checkpoints {
 
 impl Replica {
     /// Records the hash of the state after `index`.
-    pub fn note_state(&mut self, index: Index, state_hash: u64) {
+    pub fn record_state_hash(&mut self, index: Index, state_hash: u64) {
         if index.0.is_multiple_of(CHECKPOINT_EVERY) {
             if self.checkpoints.own.len() == CHECKPOINTS_MAX {
                 self.checkpoints.own.pop_front();
@@ -85,7 +85,7 @@ impl Replica {
         let differ = compared.clone().filter(|(_, agrees)| !agrees).count();
         let agree = 1 + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
         if members - differ < majority {
-            self.fence(Fault::State { index });
+            self.stop_with_fault(Fault::State { index });
         } else if agree >= majority {
             turn.send(NodeSet::only(from), PeerMessage::Diverged { index, state_hash });
         }
@@ -94,11 +94,11 @@ impl Replica {
     /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
     /// majority.
     pub(super) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
-        if self.following != Some(from) || matches!(self.role, Role::Leader(_)) {
+        if self.followed_leader != Some(from) || matches!(self.role, Role::Leader(_)) {
             return turn.ignore(Ignored::OldView);
         }
         match self.checkpoints.at(index) {
-            Some(own) if own != state_hash => self.fence(Fault::State { index }),
+            Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
             _ => turn.ignore(Ignored::Unasked),
         }
     }

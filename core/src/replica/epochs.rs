@@ -66,7 +66,7 @@ use crate::{
     history::EpochConfiguration,
     ids::{Epoch, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
-    journal::Entered,
+    journal::EnteredEpoch,
     message::{InForce, PeerMessage},
     time::Time,
 };
@@ -80,9 +80,9 @@ pub(super) struct Epochs {
     /// The first index that this epoch decides. Everything below it is committed.
     pub(super) first: Index,
     /// While the end of the epoch is being recorded, this holds the commit index in that record.
-    recording: Option<Index>,
+    recording_end: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
-    pub(super) entering: bool,
+    pub(super) is_entering: bool,
     /// Whether this disk had a vote in an earlier epoch and has none now.
     pub(super) is_removed: bool,
     /// When a removed member stops.
@@ -97,8 +97,8 @@ impl Epochs {
     pub(super) fn new(first: Index, is_removed: bool) -> Self {
         Self {
             first,
-            recording: None,
-            entering: false,
+            recording_end: None,
+            is_entering: false,
             is_removed,
             leaves_at: None,
             latest_view: View::ZERO,
@@ -130,30 +130,30 @@ impl Replica {
 
     /// The last index that this epoch decides, if a change is committed.
     #[inline]
-    pub(super) fn boundary(&self) -> Option<Index> {
+    pub(super) fn epoch_boundary(&self) -> Option<Index> {
         self.log.history().end_of(self.epoch())
     }
 
     /// Whether everything that this epoch decides is committed here. Then nothing is left to do in it.
     #[inline]
     pub(super) fn epoch_is_over(&self) -> bool {
-        self.boundary().is_some_and(|boundary| self.log.commit_index() >= boundary) && !self.has_lost_state()
+        self.epoch_boundary().is_some_and(|boundary| self.log.commit_index() >= boundary) && !self.has_lost_state()
     }
 
     /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
     #[inline]
-    pub(super) fn participates(&self) -> bool {
-        self.links.votes() && !self.epochs.entering && !self.epoch_is_over()
+    pub(super) fn may_vote(&self) -> bool {
+        self.links.votes() && !self.epochs.is_entering && !self.epoch_is_over()
     }
 
     /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
     /// fetched first, because the voters of this epoch cannot decide them.
     pub(super) fn may_campaign(&self) -> bool {
-        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.participates()
+        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.may_vote()
     }
 
     /// The peers to ask for committed entries.
-    pub(super) fn sources(&self) -> NodeSet {
+    pub(super) fn fetch_sources(&self) -> NodeSet {
         // The voters that this replica knows may all be gone, and then the current voters look like learners.
         let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
@@ -165,7 +165,7 @@ impl Replica {
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
     pub(super) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
-        if self.epochs.recording.is_some() || !self.epoch_is_over() || !self.is_running() {
+        if self.epochs.recording_end.is_some() || !self.epoch_is_over() || !self.is_running() {
             return false;
         }
         self.reads.confirm_again();
@@ -176,7 +176,7 @@ impl Replica {
         }
         let commit_index = self.log.commit_index();
         self.recorded_commit_index = commit_index;
-        self.epochs.recording = Some(commit_index);
+        self.epochs.recording_end = Some(commit_index);
         turn.journal.append_commit_index(commit_index);
         self.withheld.push(turn.journal, || Effect::EpochEnded);
         true
@@ -184,8 +184,8 @@ impl Replica {
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
     pub(super) fn enter_epoch(&mut self, turn: &mut Turn) {
-        let recorded = self.epochs.recording.take().expect("the end was being recorded");
-        let next = self.log.history().ahead(self.log.commit_index());
+        let recorded = self.epochs.recording_end.take().expect("the end was being recorded");
+        let next = self.log.history().epoch_after(self.log.commit_index());
         if next.first > recorded.next() {
             // Another epoch has ended meanwhile. Its end is recorded first.
             return;
@@ -200,9 +200,9 @@ impl Replica {
         let campaigns =
             matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= opening;
         let view = if campaigns { View { round: opening.round + 1, node: self.me } } else { opening };
-        turn.journal.enter(view, Entered { first, draft: configuration.draft().clone(), disks, is_removed });
+        turn.journal.enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
         self.configuration = configuration;
-        (self.epochs.first, self.epochs.entering) = (first, true);
+        (self.epochs.first, self.epochs.is_entering) = (first, true);
         self.grants = Grants::none();
         self.withheld.push(turn.journal, || Effect::EpochEntered);
         if let Role::Leader(leader) = &self.role
@@ -213,7 +213,7 @@ impl Replica {
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
         } else {
-            self.bind(turn, view);
+            self.promise_view(turn, view);
             self.become_follower(turn, StepDown::HigherView);
         }
     }
@@ -231,7 +231,7 @@ impl Replica {
 
     /// The new epoch is durable: this replica votes in it from now on.
     pub(super) fn epoch_entered(&mut self, turn: &mut Turn) {
-        self.epochs.entering = false;
+        self.epochs.is_entering = false;
         self.rebase_request_numbers();
         let (epoch, first) = (self.epoch(), self.epochs.first);
         turn.note(Note::Entered { epoch, first });
@@ -244,7 +244,7 @@ impl Replica {
             && self.links.votes()
             && self.links.is_verified(from)
         {
-            self.prepare(turn, from, view, first);
+            self.prepare_received(turn, from, view, first);
         }
     }
 
@@ -252,25 +252,25 @@ impl Replica {
 
     /// Whether a message must wait, because this replica has not entered the message's epoch yet.
     #[inline]
-    pub(super) fn is_ahead(&self, message: &PeerMessage) -> bool {
+    pub(super) fn is_from_later_epoch(&self, message: &PeerMessage) -> bool {
         // Committed entries are valid in every epoch.
         let latest = || message.latest_view();
         !matches!(message, PeerMessage::Entries { .. })
-            && (latest().epoch() > self.epoch() || self.epochs.entering && latest() > View::ZERO)
+            && (latest().epoch() > self.epoch() || self.epochs.is_entering && latest() > View::ZERO)
     }
 
     /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is not a
     /// vote.
     #[inline]
-    pub(super) fn counts(&self, from: NodeId, message: &PeerMessage) -> bool {
-        self.links.votes() && self.links.is_verified(from) || message.concerns_commits()
+    pub(super) fn may_process(&self, from: NodeId, message: &PeerMessage) -> bool {
+        self.links.votes() && self.links.is_verified(from) || message.is_allowed_for_learners()
     }
 
     /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
     /// commit index.
     #[cold]
     pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
-        if self.is_ahead(message) {
+        if self.is_from_later_epoch(message) {
             self.observe_later_epoch(turn, from, message);
         } else {
             self.observe_without_vote(turn, from, message);
@@ -295,7 +295,7 @@ impl Replica {
         }
         // If the change is not committed here yet, it lies above the commit index, and the epoch ends a window later.
         let least = self.log.commit_index().plus(self.configuration.window());
-        self.commits.note_commit_index(self.boundary().unwrap_or(least));
+        self.commits.note_commit_index(self.epoch_boundary().unwrap_or(least));
         self.fetch_if_missing(turn, peer);
     }
 
@@ -317,7 +317,7 @@ impl Replica {
         };
         self.reset_election_timer(turn);
         // Clients are referred to the sender.
-        self.following = Some(from);
+        self.followed_leader = Some(from);
         self.commits.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);
     }

@@ -22,7 +22,7 @@
 
 use super::{
     Replica, Role,
-    admission::{Backlog, Queued, Request, Room, Waiter, refuse, shed},
+    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse, shed},
     changes::SentChange,
     transfer::respond,
     turn::Turn,
@@ -40,7 +40,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
 /// How many of the latest outputs are searched for an answer into which a refusal can be merged.
-const REFUSALS_MERGED: usize = 64;
+const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
 #[derive(Clone, Debug)]
@@ -183,7 +183,7 @@ impl Replica {
     /// The leader to forward commands and read index requests to, if this replica follows one.
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let is_voter = self.is_running() && self.links.votes();
-        let leader = self.following.filter(|leader| *leader != self.me && is_voter);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me && is_voter);
         // A client's hint may have triggered the pre-vote, so a pre-candidate's leader may still be alive.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
@@ -212,14 +212,18 @@ impl Replica {
     }
 
     /// Sends the commands that have arrived, as far as the send window permits.
-    pub(super) fn forward_gathered(&mut self, turn: &mut Turn) {
+    pub(super) fn forward_queued(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;
         }
         let Some(leader) = self.forwards_to() else {
-            return self.forwards.refuse_all(turn, &self.options, self.following.filter(|leader| *leader != self.me));
+            return self.forwards.refuse_all(
+                turn,
+                &self.options,
+                self.followed_leader.filter(|leader| *leader != self.me),
+            );
         };
-        self.forwards.backlog.expire_first(turn);
+        self.forwards.backlog.expire_front(turn);
         while self.forwards.wants_to_send(turn.now) {
             self.send_forward(turn, leader);
         }
@@ -231,11 +235,11 @@ impl Replica {
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
         let take = |Queued { request, .. }| {
-            batch.push_call(request.caller.borrowed(), &request.command);
+            batch.push_with_caller(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
             timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
         };
-        let mut room = Room::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
+        let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
         if is_urgent {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
@@ -244,8 +248,8 @@ impl Replica {
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
         let (nonce, batch) = ((self.incarnation, number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let terms = Box::new(ForwardOptions { view: self.promised, is_urgent, timeouts });
-        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, terms });
+        let forward_options = Box::new(ForwardOptions { view: self.promised, is_urgent, timeouts });
+        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
 
     /// Times out commands for which the leader reported no index in time, or whose batch was not executed here in time:
@@ -255,10 +259,10 @@ impl Replica {
         if self.forwards.is_idle() {
             return;
         }
-        let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.grace());
+        let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.bulk_grace_period());
         let moved = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let forwards = &mut self.forwards;
         forwards.backlog.expire(turn);
         if let Some(change) = forwards.change.take_if(|change| now.since(change.at) >= timeout) {
@@ -276,14 +280,14 @@ impl Replica {
         }
     }
 
-    pub(super) fn forwarded(
+    pub(super) fn forward_outcome_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
         nonce: (Incarnation, u64),
         outcome: ForwardOutcome,
     ) {
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let forwards = &mut self.forwards;
         let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == self.incarnation && sent.to == from);
         let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
@@ -297,10 +301,10 @@ impl Replica {
             forwards.sent.remove(&nonce.1);
         }
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
-        if let ForwardOutcome::Placed { index, digest, at, .. } = outcome
+        if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
             && index > forwards.applied
         {
-            turn.note(Note::ForwardPlaced { index });
+            turn.note(Note::ForwardProposed { index });
             let proposed =
                 forwards.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, waiters: Vec::new() });
             if proposed.digest == digest {
@@ -334,7 +338,7 @@ impl Replica {
         let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
         proposed.waiters.iter().for_each(|(_, waiter)| self.forwards.finish(waiter));
         let batch = self.log.committed(index).expect("executed entries are committed");
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
         let matching = |(position, waiter): &(usize, Waiter)| {
             proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
@@ -354,13 +358,15 @@ impl Replica {
         from: NodeId,
         nonce: (Incarnation, u64),
         batch: &Batch,
-        terms: &ForwardOptions,
+        forward_options: &ForwardOptions,
     ) {
         let reply =
             |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
         let latest = match &mut self.role {
-            Role::Leader(leader) if leader.view == terms.view && terms.timeouts.len() == batch.len() => {
-                Some(leader.forwarded.entry((from, terms.is_urgent)).or_insert((Incarnation(0), 0)))
+            Role::Leader(leader)
+                if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
+            {
+                Some(leader.last_forward_nonces.entry((from, forward_options.is_urgent)).or_insert((Incarnation(0), 0)))
             }
             _ => None,
         };
@@ -368,14 +374,16 @@ impl Replica {
             return reply(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
         };
         *latest = nonce;
-        turn.note(Note::ForwardTaken { from, commands: batch.len() as u32 });
+        turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
         if batch.is_large() || self.requests.backlog.is_congested(turn.now) {
             reply(turn, ForwardOutcome::Received);
         }
-        for ((position, (caller, command)), timeout) in (0..).zip(batch.owned_calls()).zip(&terms.timeouts) {
-            let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write() };
+        for ((position, (caller, command)), timeout) in
+            (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
+        {
+            let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write_key() };
             let deadline = turn.now + Span::millis(u64::from(*timeout));
-            self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: terms.is_urgent });
+            self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
     }
 }
@@ -396,7 +404,7 @@ pub(super) fn report_positions<'a>(
             while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
                 count += 1;
             }
-            let outcome = ForwardOutcome::Placed { index, digest, at, first, count };
+            let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
             turn.send(NodeSet::only(node), PeerMessage::Forwarded { nonce, outcome });
         }
         at += count;
@@ -417,7 +425,7 @@ pub(super) fn report_refusal(
     };
     let to = NodeSet::only(node);
     if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
-        turn.out.iter_mut().rev().take(REFUSALS_MERGED).find(|output| !matches!(output, Output::Note(_)))
+        turn.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Note(_)))
         && let (first, count) = last.range()
         && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
         && *last == outcome(first as u32, count as u32)

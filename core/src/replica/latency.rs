@@ -34,10 +34,10 @@ use alloc::collections::BTreeMap;
 
 /// The lag of a suspected member. It exceeds every measured lag.
 pub(super) const SUSPECTED: u32 = u32::MAX;
-/// An estimate falls by `1 / DECAY` of its value with each faster answer.
-const DECAY: u64 = 8;
-/// Round trips that differ by less than `1 / NOISE` of a heartbeat interval count as equal.
-const NOISE: u64 = 32;
+/// An estimate falls by `1 / DECAY_DIVISOR` of its value with each faster answer.
+const DECAY_DIVISOR: u64 = 8;
+/// Round trips that differ by less than `1 / NOISE_DIVISOR` of a heartbeat interval count as equal.
+const NOISE_DIVISOR: u64 = 32;
 /// Duration of a first suspicion, in election timeouts.
 const SUSPICION_TIMEOUTS: u64 = 2;
 /// Maximum number of doublings of that duration.
@@ -97,7 +97,7 @@ impl PeerLatency {
         }
         let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
         let elapsed = member.unacked.map_or(Span::ZERO, |(_, at)| now.since(at));
-        let noise = (options.heartbeat.0 / NOISE).max(1);
+        let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
         let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(elapsed).0.saturating_add(noise);
         (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
     }
@@ -140,7 +140,7 @@ impl PeerLatency {
 
 /// The estimate `previous` after one more measurement.
 fn updated_estimate(previous: Option<Span>, measured: Span) -> Span {
-    previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY)))
+    previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY_DIVISOR)))
 }
 
 #[cfg(test)]

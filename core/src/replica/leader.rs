@@ -28,12 +28,12 @@ const TICK_MIN: Span = Span::millis(1);
 impl Role {
     /// The state of this leader. Only called where the replica is known to lead.
     pub(super) fn leader(&self) -> &Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("only a leader does this") }
+        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 
     /// Like [`Role::leader`].
     pub(super) fn leader_mut(&mut self) -> &mut Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("only a leader does this") }
+        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 }
 
@@ -42,28 +42,28 @@ impl Role {
 pub(super) struct Leader {
     pub(super) view: View,
     /// The last index of the recovered range.
-    pub(super) recovered: Index,
+    pub(super) recovered_until: Index,
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
-    pub(super) opened: bool,
+    pub(super) is_window_open: bool,
     pub(super) window: Window,
     /// When this node became the leader.
-    pub(super) since: Time,
+    pub(super) elected_at: Time,
     /// Number of the last heartbeat sent.
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
     /// The nonce of each follower's latest forwarded message. The key's flag is false for ordinary commands, and true
     /// for urgent commands and changes.
-    pub(super) forwarded: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
+    pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
     pub(super) latency: PeerLatency,
     /// Decides whether to ask only a quorum of peers, for `thrifty = auto`.
     pub(super) adaptive_thrifty: AdaptiveThrifty,
     /// Number of proposals meant for a delegate. It selects the next delegate in rotation.
-    pub(super) delegated: u64,
+    pub(super) delegation_count: u64,
     /// The rest of the recovered range. Each of these batches is still to be proposed, or kept if it is already
     /// committed.
-    pub(super) plan: VecDeque<(Index, Decision)>,
+    pub(super) recovery_plan: VecDeque<(Index, Decision)>,
     /// Up to this index an earlier leader may have made proposals that no promise reported. These indexes are filled
     /// with no-ops first.
     pub(super) gap_until: Index,
@@ -72,17 +72,17 @@ pub(super) struct Leader {
     pub(super) fill_until: Index,
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
     /// commands.
-    pub(super) stalls: bool,
+    pub(super) is_disk_stalled: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
-    pub(super) start: Option<Batch>,
+    pub(super) start_batch: Option<Batch>,
     /// A change of the configuration, to be proposed next.
-    pub(super) change: Option<Batch>,
+    pub(super) pending_change: Option<Batch>,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
     pub(super) successor: Option<NodeId>,
     /// The last log time issued, and the local time at which it was issued.
-    pub(super) stamped: (Time, Time),
+    pub(super) last_stamp: (Time, Time),
     /// The commit index when this leader began to issue log time.
-    pub(super) counts_since: Index,
+    pub(super) stamp_base_index: Index,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
@@ -92,47 +92,47 @@ pub(super) struct Leader {
 pub(super) struct Ack {
     pub(super) round: u64,
     /// When it arrived.
-    pub(super) received: Time,
+    pub(super) received_at: Time,
     /// The last contact with the follower: this acknowledgement, or later bulk data.
-    pub(super) at: Time,
+    pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
 }
 
 impl Leader {
     pub(super) fn new(view: View, first: Index, plan: VecDeque<(Index, Decision)>, now: Time) -> Self {
-        let recovered = plan.back().map_or(Index(first.0 - 1), |(index, _)| *index);
+        let recovered_until = plan.back().map_or(Index(first.0 - 1), |(index, _)| *index);
         Self {
             view,
-            recovered,
-            opened: false,
+            recovered_until,
+            is_window_open: false,
             window: Window::new(first),
-            since: now,
+            elected_at: now,
             round: 0,
             acks: BTreeMap::new(),
             inflights: BTreeMap::new(),
-            forwarded: BTreeMap::new(),
+            last_forward_nonces: BTreeMap::new(),
             latency: PeerLatency::default(),
             adaptive_thrifty: AdaptiveThrifty::default(),
-            delegated: 0,
-            plan,
+            delegation_count: 0,
+            recovery_plan: plan,
             gap_until: Index::ZERO,
             lease: LeaderLease::default(),
             fill_until: Index::ZERO,
-            stalls: false,
-            start: None,
-            change: None,
+            is_disk_stalled: false,
+            start_batch: None,
+            pending_change: None,
             successor: None,
-            stamped: (Time::ZERO, now),
-            counts_since: Index::ZERO,
+            last_stamp: (Time::ZERO, now),
+            stamp_base_index: Index::ZERO,
             samples: [None; 2],
         }
     }
 
-    /// Samples the commit index, unless the last sample is more recent than the interval `least`.
-    pub(super) fn sample(&mut self, commit_index: Index, now: Time, least: Span) {
+    /// Samples the commit index, unless the last sample is more recent than `interval`.
+    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
         let [_, last] = self.samples;
-        if last.is_none_or(|(_, at)| now.since(at) >= least) {
+        if last.is_none_or(|(_, at)| now.since(at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
         }
     }
@@ -156,7 +156,7 @@ impl Leader {
     }
 
     /// Whether `index` was committed at least an election timeout ago.
-    pub(super) fn committed_before(&self, index: Index) -> bool {
+    pub(super) fn committed_a_timeout_ago(&self, index: Index) -> bool {
         self.earlier_commit_index().is_some_and(|committed| index <= committed)
     }
 
@@ -168,7 +168,8 @@ impl Leader {
     /// `index`. An equal batch may also have been chosen by a later view, but then everything that this leader says
     /// about it is still true.
     pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
-        let planned = || self.plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
+        let planned =
+            || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
         match self.window.digest(index).or_else(|| planned().map(Batch::digest)) {
             Some(proposed) => proposed != batch.digest(),
             None => index >= self.window.next(),
@@ -177,7 +178,7 @@ impl Leader {
 
     /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk and the
     /// peers have not chosen it without this disk. A batch proposed now would not be durable any sooner.
-    pub(super) fn is_gathering(&self, me: NodeId) -> bool {
+    pub(super) fn waits_for_own_sync(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
     }
@@ -185,22 +186,22 @@ impl Leader {
     /// Whether a proposal up to `index` was retransmitted and is still not chosen.
     pub(super) fn is_stalled_up_to(&self, index: Index) -> bool {
         self.window
-            .waiting()
+            .unchosen()
             .next()
-            .is_some_and(|(first, slot)| first <= index && (slot.resent > 0 || !slot.tried.is_empty()))
+            .is_some_and(|(first, slot)| first <= index && (slot.resent > 0 || !slot.late_delegates.is_empty()))
     }
 
     /// Issues log time for a batch proposed now.
     pub(super) fn stamp(&mut self, now: Time) -> Stamp {
-        let (last, at) = self.stamped;
-        self.stamped = (last + now.since(at).min(STAMP_STEP_MAX), now);
-        Stamp { time: self.stamped.0, view: self.view, since: self.counts_since }
+        let (last, at) = self.last_stamp;
+        self.last_stamp = (last + now.since(at).min(STAMP_STEP_MAX), now);
+        Stamp { time: self.last_stamp.0, view: self.view, base_index: self.stamp_base_index }
     }
 
     /// When to propose an empty batch, so that log time reaches `next_expiry`.
     pub(super) fn tick_at(&self, next_expiry: Option<Time>) -> Option<Time> {
-        let (last, at) = self.stamped;
-        let missing = next_expiry.filter(|_| self.opened)?;
-        (last <= missing).then(|| at + missing.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
+        let (last, at) = self.last_stamp;
+        let expiry = next_expiry.filter(|_| self.is_window_open)?;
+        (last <= expiry).then(|| at + expiry.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
     }
 }

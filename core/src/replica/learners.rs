@@ -33,7 +33,7 @@ use alloc::{boxed::Box, collections::BTreeMap};
 
 /// A learner counts as lagging for this many election timeouts after its last request for old entries. The leader keeps
 /// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
-const LAG_MEMORY: u64 = 8;
+const LAG_MEMORY_TIMEOUTS: u64 = 8;
 
 impl Replica {
     /// Reports this replica's status on all links at which one end has no vote.
@@ -63,17 +63,18 @@ impl Replica {
         }
         // A learner may fetch from another member. The leader then sees none of its requests, only its status.
         let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
-        let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(status.commit_index.next()));
+        let is_behind =
+            matches!(&self.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
         if status.wants_vote && advances && is_behind {
             self.links.record_lag(from, turn.now);
         }
-        self.links.record(from, status, turn.now);
+        self.links.record_status(from, status, turn.now);
     }
 
     /// Whether a learner has recently fetched old entries or a snapshot.
     #[inline]
     pub(super) fn has_lagging_learner(&self, now: Time) -> bool {
-        let recent = now - self.options.election_timeout.times(LAG_MEMORY);
+        let recent = now - self.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
         self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
@@ -82,15 +83,15 @@ impl Replica {
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
-            if turn.now >= at && !self.epochs.entering {
-                self.fence(Fault::Removed { epoch: self.epoch() });
+            if turn.now >= at && !self.epochs.is_entering {
+                self.stop_with_fault(Fault::Removed { epoch: self.epoch() });
             }
         }
     }
 
     /// The addresses of the members in this epoch. Addresses in the configuration override those in the options.
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        let epoch_config = self.log.history().ahead(self.log.commit_index());
+        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
         let configured: BTreeMap<_, _> =
             epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
         let addresses = |id| {
@@ -128,7 +129,7 @@ impl Replica {
     /// acknowledgements, or from the state of its link if there are none.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
-        let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.left(id) };
-        acknowledged.map(|ack| ack.at).or_else(linked).map(|at| now.since(at))
+        let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
+        acknowledged.map(|ack| ack.heard_at).or_else(linked).map(|at| now.since(at))
     }
 }

@@ -9,7 +9,8 @@
 //! 2. A member that has just started may have acknowledged anything before, so it waits for the same duration after its
 //!    start.
 //! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
-//!    answers reads alone for [`Lease::relied_on`](crate::configuration::Lease::relied_on), measured on its own clock
+//!    answers reads alone for [`Lease::safe_duration`](crate::configuration::Lease::safe_duration),
+//!    measured on its own clock
 //!    from when it *sent* the round. It records a read index, as for other leader reads, and the read waits until that
 //!    index is applied.
 //! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`super::transfer`]).
@@ -77,19 +78,19 @@ const ROUNDS_MAX: usize = 64;
 pub(super) struct Grants {
     /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
     /// entered a new epoch, in which no earlier incarnation has granted anything.
-    opened: Option<Time>,
+    started_at: Option<Time>,
     /// The sender of the last heartbeat received, and when it arrived.
     last: Option<(NodeId, Time)>,
 }
 
 impl Grants {
-    pub(super) fn new(opened: Time) -> Self {
-        Self { opened: Some(opened), last: None }
+    pub(super) fn new(started_at: Time) -> Self {
+        Self { started_at: Some(started_at), last: None }
     }
 
     /// No grants. Leases end with their epoch.
     pub(super) fn none() -> Self {
-        Self { opened: None, last: None }
+        Self { started_at: None, last: None }
     }
 
     /// Ends the grant to `leader`, which has released it.
@@ -98,7 +99,7 @@ impl Grants {
     }
 
     /// Grants a lease to `leader`, whose heartbeat is about to be acknowledged.
-    pub(super) fn give(&mut self, leader: NodeId, now: Time) {
+    pub(super) fn grant(&mut self, leader: NodeId, now: Time) {
         self.last = Some((leader, now));
     }
 }
@@ -122,7 +123,7 @@ impl LeaderLease {
 
     /// Renews the lease from the latest round that a quorum has acknowledged by now. A member that acknowledged one
     /// round counts for all earlier ones.
-    pub(super) fn acknowledged(&mut self, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
         while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| by_quorum(*round)) {
             self.since = Some(sent);
         }
@@ -131,10 +132,10 @@ impl LeaderLease {
 
 impl Replica {
     /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.
-    pub(super) fn bound_until(&self, candidate: NodeId) -> Time {
+    pub(super) fn promise_blocked_until(&self, candidate: NodeId) -> Time {
         let Some(lease) = self.configuration.lease() else { return Time::ZERO };
         let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);
-        granted.max(self.grants.opened).map_or(Time::ZERO, |at| at + lease.duration)
+        granted.max(self.grants.started_at).map_or(Time::ZERO, |at| at + lease.duration)
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
@@ -142,9 +143,9 @@ impl Replica {
         let (Role::Leader(leader), Some(lease)) = (&self.role, self.configuration.lease()) else {
             return None;
         };
-        let expiry = leader.lease.since.filter(|_| leader.opened && self.participates())? + lease.relied_on();
+        let expiry = leader.lease.since.filter(|_| leader.is_window_open && self.may_vote())? + lease.safe_duration();
         if turn.now >= expiry {
-            turn.note(Note::LeaseLapsed { at: expiry });
+            turn.note(Note::LeaseExpired { at: expiry });
             return None;
         }
         Some(self.read_index(leader))

@@ -50,7 +50,7 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of disks remembered for each member, besides the one that votes.
-const SEEN_MAX: usize = 4;
+const DISKS_REMEMBERED_MAX: usize = 4;
 
 /// What this replica knows of its peers' disks and of the bootstrap.
 #[derive(Clone, Debug)]
@@ -64,16 +64,17 @@ pub(super) struct Links {
     bootstrap: Option<(ClusterId, Vec<DiskNonce>)>,
     /// Whether `bootstrap` is durable here.
     bootstrapped: bool,
-    complete: bool,
+    is_bootstrap_complete: bool,
     /// Members that reported the bootstrap durable.
-    agreed: NodeSet,
+    bootstrapped_members: NodeSet,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
     /// Members whose voting disk is connected and has sent an accepted `Hello`.
     verified: NodeSet,
     /// Connected disks without a vote whose `Hello` was accepted.
     learners: NodeSet,
-    up: NodeSet,
+    /// Peers whose link is up, whether or not they have sent `Hello`.
+    connected: NodeSet,
     members: NodeSet,
     /// Indexed by node id, up to the highest id that has been a member or has sent `Hello`.
     peers: Vec<Peer>,
@@ -84,13 +85,13 @@ struct Peer {
     /// The disk that votes under this id.
     voter: Option<DiskNonce>,
     /// The disk that most recently sent a valid `Hello` on the link.
-    linked: Option<DiskNonce>,
+    linked_disk: Option<DiskNonce>,
     /// The latest incarnation seen of each disk.
-    seen: BTreeMap<DiskNonce, Incarnation>,
+    incarnations: BTreeMap<DiskNonce, Incarnation>,
     /// When the peer last connected or fetched old entries.
-    lagged: Time,
+    lagged_at: Time,
     /// When the link to the voting disk last went down.
-    left: Option<Time>,
+    went_down_at: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the member goes down,
@@ -103,10 +104,10 @@ struct Peer {
 /// A peer of which nothing is known.
 static UNKNOWN: Peer = Peer {
     voter: None,
-    linked: None,
-    seen: BTreeMap::new(),
-    lagged: Time::ZERO,
-    left: None,
+    linked_disk: None,
+    incarnations: BTreeMap::new(),
+    lagged_at: Time::ZERO,
+    went_down_at: None,
     level: None,
     launch: None,
     status: None,
@@ -123,12 +124,12 @@ impl Links {
             genesis: identity.genesis,
             bootstrapped: identity.bootstrapped.is_some(),
             bootstrap: identity.bootstrapped.clone(),
-            complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
-            agreed: NodeSet::EMPTY,
+            is_bootstrap_complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
+            bootstrapped_members: NodeSet::EMPTY,
             votes: true,
             verified: NodeSet::EMPTY,
             learners: NodeSet::EMPTY,
-            up: NodeSet::EMPTY,
+            connected: NodeSet::EMPTY,
             members,
             peers: Vec::new(),
         };
@@ -189,36 +190,36 @@ impl Links {
 
     /// The connected disks without a vote.
     pub(super) fn learners(&self) -> impl Iterator<Item = (NodeId, DiskNonce)> {
-        self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked?)))
+        self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked_disk?)))
     }
 
     /// Records that a peer asked for old entries, so its disk is not up to date.
     pub(super) fn record_lag(&mut self, peer: NodeId, now: Time) {
-        self.peer_mut(peer).lagged = now;
+        self.peer_mut(peer).lagged_at = now;
     }
 
     /// When the disk on the link last fetched old entries, or connected.
     pub(super) fn lagged_at(&self, peer: NodeId) -> Time {
-        self.peer(peer).lagged
+        self.peer(peer).lagged_at
     }
 
     /// When the link to the disk that votes under this id last went down.
-    pub(super) fn left(&self, id: NodeId) -> Option<Time> {
-        self.peer(id).left
+    pub(super) fn went_down_at(&self, id: NodeId) -> Option<Time> {
+        self.peer(id).went_down_at
     }
 
     /// Stores a status report, unless it is a late report from a disk that is no longer on this link.
-    pub(super) fn record(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
+    pub(super) fn record_status(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
         let peer = self.peer_mut(from);
-        if peer.linked == Some(status.disk) {
+        if peer.linked_disk == Some(status.disk) {
             peer.status = Some((status, now));
         }
     }
 
     /// The latest report of the disk on the link, and when it arrived.
     pub(super) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
-        let Peer { status, linked, .. } = self.peer(id);
-        status.as_ref().filter(|(status, _)| Some(status.disk) == *linked).map(|(it, at)| (&**it, *at))
+        let Peer { status, linked_disk, .. } = self.peer(id);
+        status.as_ref().filter(|(status, _)| Some(status.disk) == *linked_disk).map(|(it, at)| (&**it, *at))
     }
 
     /// Enters an epoch in which `disks` vote for `members`. If `disks` is empty, the members and their disks stay the
@@ -231,7 +232,7 @@ impl Links {
             let disk = disks.get(members.rank(id)).copied().filter(|_| members.contains(id));
             let peer = self.peer_mut(id);
             if peer.voter != disk {
-                (peer.voter, peer.left) = (disk, None);
+                (peer.voter, peer.went_down_at) = (disk, None);
                 self.classify(id);
             }
         }
@@ -241,8 +242,8 @@ impl Links {
 
     /// Classifies the disk at the other end of the link as a voter, a learner, or neither.
     fn classify(&mut self, id: NodeId) {
-        let Peer { voter, linked, .. } = self.peer(id);
-        let (is_known, votes) = (linked.is_some(), linked == voter);
+        let Peer { voter, linked_disk, .. } = self.peer(id);
+        let (is_known, votes) = (linked_disk.is_some(), linked_disk == voter);
         for (set, belongs) in [(&mut self.verified, is_known && votes), (&mut self.learners, is_known && !votes)] {
             *set = if belongs { set.with(id) } else { set.without(id) };
         }
@@ -250,22 +251,22 @@ impl Links {
 
     /// Records a valid `Hello`. Returns whether it binds the link to a new disk.
     fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
-        let (is_up, is_bootstrapping) = (self.up.contains(from), self.bootstrap.is_none());
+        let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
         if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
-        peer.seen.insert(hello.nonce, hello.incarnation);
+        peer.incarnations.insert(hello.nonce, hello.incarnation);
         let kept = [peer.voter, Some(hello.nonce)];
-        if peer.seen.len() > SEEN_MAX
-            && let Some(old) = peer.seen.keys().copied().find(|disk| !kept.contains(&Some(*disk)))
+        if peer.incarnations.len() > DISKS_REMEMBERED_MAX
+            && let Some(old) = peer.incarnations.keys().copied().find(|disk| !kept.contains(&Some(*disk)))
         {
-            peer.seen.remove(&old);
+            peer.incarnations.remove(&old);
         }
-        let is_new = is_up && peer.linked != Some(hello.nonce);
+        let is_new = is_up && peer.linked_disk != Some(hello.nonce);
         if is_new {
-            (peer.linked, peer.lagged) = (Some(hello.nonce), now);
+            (peer.linked_disk, peer.lagged_at) = (Some(hello.nonce), now);
             self.classify(from);
         }
         is_new
@@ -274,14 +275,14 @@ impl Links {
     /// Marks the link unverified until the peer answers another `Hello`. Called when `peer` sends a message that the
     /// disk known for this link cannot have sent, which shows that a delayed `Hello` was mistaken for a current one.
     pub(super) fn unverify(&mut self, peer: NodeId) {
-        self.peer_mut(peer).linked = None;
+        self.peer_mut(peer).linked_disk = None;
         self.classify(peer);
     }
 
     /// Resets the link to `peer` after a disconnect or reconnect.
     fn unlink(&mut self, peer: NodeId, now: Time) {
         if self.verified.contains(peer) {
-            self.peer_mut(peer).left = Some(now);
+            self.peer_mut(peer).went_down_at = Some(now);
         }
         self.unverify(peer);
     }
@@ -295,8 +296,8 @@ impl Links {
     // ---- The bootstrap.
 
     /// Whether the bootstrap is durable at every first member.
-    pub(super) fn complete(&self) -> bool {
-        self.complete
+    pub(super) fn is_bootstrap_complete(&self) -> bool {
+        self.is_bootstrap_complete
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
@@ -325,8 +326,8 @@ impl Links {
 
     /// The latest incarnation seen of the disk that votes.
     pub(super) fn incarnation(&self, peer: NodeId) -> Option<Incarnation> {
-        let Peer { voter, seen, .. } = self.peer(peer);
-        seen.get(voter.as_ref()?).copied()
+        let Peer { voter, incarnations, .. } = self.peer(peer);
+        incarnations.get(voter.as_ref()?).copied()
     }
 
     /// Whether the binary of a peer is known not to support this level.
@@ -358,10 +359,11 @@ impl Links {
             Some(LinkRefusal::Stranger)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRefusal::Cluster)
-        } else if peer.seen.get(&hello.nonce).is_some_and(|known| hello.incarnation < *known) {
+        } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < *known) {
             Some(LinkRefusal::Incarnation)
         } else if self.is_learner(from, hello) {
-            let is_taken = self.verified.contains(from) || peer.left.is_some_and(|left| left > absent_since);
+            let is_taken = self.verified.contains(from)
+                || peer.went_down_at.is_some_and(|went_down_at| went_down_at > absent_since);
             is_taken.then_some(LinkRefusal::Taken(epoch))
         } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
             Some(LinkRefusal::Disk)
@@ -376,7 +378,7 @@ impl Replica {
     pub fn start(&mut self, turn: &mut Turn) {
         self.bootstrap(turn, None);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.links.up, true);
+        self.send_hello(turn, self.links.connected, true);
         self.await_leader(turn);
     }
 
@@ -396,24 +398,24 @@ impl Replica {
         }
         // The peer may have restarted.
         self.links.unlink(peer, turn.now);
-        self.transfers.remove(&peer);
+        self.bulk_transfers.remove(&peer);
         if up {
-            self.links.up.insert(peer);
+            self.links.connected.insert(peer);
             if sends_hello {
                 self.send_hello(turn, NodeSet::only(peer), true);
             }
         } else {
-            self.links.up.remove(peer);
+            self.links.connected.remove(peer);
             self.link_lost(turn, peer);
         }
     }
 
     /// Repeats `Hello` on links whose peer has not answered.
     pub(super) fn retry_hello(&mut self, turn: &mut Turn) {
-        let silent = self.links.up.difference(self.links.known());
+        let silent = self.links.connected.difference(self.links.known());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. Votes would reveal the mistake,
         // but a learner sends none.
-        let targets = if self.is_running() && self.links.votes() { silent } else { self.links.up };
+        let targets = if self.is_running() && self.links.votes() { silent } else { self.links.connected };
         if !targets.is_empty() {
             self.send_hello(turn, targets, true);
         }
@@ -426,14 +428,14 @@ impl Replica {
             nonce: self.links.nonce,
             incarnation: self.incarnation,
             bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.bootstrapped),
-            complete: self.links.complete,
+            complete: self.links.is_bootstrap_complete,
             genesis: self.links.genesis,
             answer,
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
 
-    pub(super) fn hello(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
+    pub(super) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         let rules = (self.log.history().level(), self.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) = self.links.link_refusal(from, &hello, rules) {
             turn.note(Note::RefusedLink { peer: from, why });
@@ -449,7 +451,7 @@ impl Replica {
             && nonces.get(self.links.members.rank(self.me)) != Some(&self.links.nonce)
         {
             // The cluster was bootstrapped with another disk under this node's id.
-            return self.fence(Fault::Refused { by: from, why: LinkRefusal::Disk });
+            return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
         }
         let is_learner = self.links.is_learner(from, &hello);
         let is_new = self.links.record_hello(from, &hello, turn.now);
@@ -460,7 +462,7 @@ impl Replica {
             // A learner has not taken part in the bootstrap.
         } else if hello.bootstrapped.is_some() {
             self.bootstrap(turn, hello.bootstrapped.clone());
-            self.links.agreed.insert(from);
+            self.links.bootstrapped_members.insert(from);
         } else {
             self.bootstrap(turn, None);
         }
@@ -476,7 +478,7 @@ impl Replica {
 
     /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
     /// operators miss some advice.
-    pub(super) fn launched(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
+    pub(super) fn launch_received(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
         if !launch.is_printable() {
             return turn.ignore(Ignored::OutOfRange);
         }
@@ -507,27 +509,27 @@ impl Replica {
 
     pub(super) fn bootstrap_durable(&mut self, turn: &mut Turn) {
         self.links.bootstrapped = true;
-        self.links.agreed.insert(self.me);
+        self.links.bootstrapped_members.insert(self.me);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.links.up, true);
+        self.send_hello(turn, self.links.connected, true);
     }
 
     /// Step 2 of the bootstrap.
     fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
-        if self.links.complete || !self.links.bootstrapped {
+        if self.links.is_bootstrap_complete || !self.links.bootstrapped {
             return;
         }
-        self.links.agreed.insert(self.me);
-        if peer_is_complete || self.links.votes && self.links.agreed == self.members() {
-            self.links.complete = true;
+        self.links.bootstrapped_members.insert(self.me);
+        if peer_is_complete || self.links.votes && self.links.bootstrapped_members == self.members() {
+            self.links.is_bootstrap_complete = true;
             let cluster = self.links.cluster().expect("bootstrapped");
             turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
-            self.send_hello(turn, self.links.up, false);
+            self.send_hello(turn, self.links.connected, false);
         }
     }
 
-    pub(super) fn refused(
+    pub(super) fn link_refusal_received(
         &mut self,
         turn: &mut Turn,
         by: NodeId,
@@ -550,7 +552,7 @@ impl Replica {
             _ => self.links.bootstrap.is_none(),
         };
         if is_outdated {
-            self.fence(Fault::Refused { by, why });
+            self.stop_with_fault(Fault::Refused { by, why });
         } else {
             turn.note(Note::RefusedLink { peer: by, why });
         }

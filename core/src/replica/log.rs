@@ -27,7 +27,7 @@ pub const GAP_MAX: u64 = 1 << 16;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
 /// records in the largest segment. A data directory that has lost more records is of no use to its cluster.
-const LOST_MAX: u64 = 1 << 24;
+const LOST_RECORDS_MAX: u64 = 1 << 24;
 
 /// Two neighbouring indexes in a journal that are further apart than any replica could have written them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,13 +38,13 @@ pub struct LogGap(pub Index, pub Index);
 ///
 /// A replica records every index it holds, none of them more than [`GAP_MAX`] above those recorded before. So unless
 /// records were lost, neighbours are at most that far apart, and the commit index is not above the last entry.
-pub fn check_reach(
+pub fn check_gaps(
     base: Index,
     held: impl Iterator<Item = Index>,
     commit_index: Index,
     loss: bool,
 ) -> Result<(), LogGap> {
-    let gap_max = if loss { GAP_MAX + LOST_MAX } else { GAP_MAX };
+    let gap_max = if loss { GAP_MAX + LOST_RECORDS_MAX } else { GAP_MAX };
     let mut last = base;
     for index in held {
         if index > last.plus(gap_max) {
@@ -79,7 +79,7 @@ impl LogEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Acceptance {
     /// Whether it must be journalled: false if it only repeats an earlier one.
-    pub recorded: bool,
+    pub needs_record: bool,
     /// Whether it restored a lost batch.
     pub repaired: bool,
     /// Whether the acceptance made the entry committed. That happens if this replica knew the batch to be committed,
@@ -94,16 +94,16 @@ pub struct Log {
     first: Index,
     /// The digests of the most recently compacted batches, at most a window of them. A candidate that has not committed
     /// those indexes compares the digests with what it accepted there. See [`choice`](super::choice).
-    compacted: VecDeque<Digest>,
+    compacted_digests: VecDeque<Digest>,
     entries: VecDeque<LogEntry>,
     commit_index: Index,
     /// The configurations that follow from the log up to the commit index. They are unknown while the snapshot that
     /// covers the base is lost.
     history: ConfigurationHistory,
-    unknown: u64,
+    unknown_count: u64,
     /// Bytes of all batches held now, and of all batches ever added.
     bytes: u64,
-    grown: u64,
+    bytes_added: u64,
 }
 
 static BLANK: LogEntry = LogEntry { accepted: None, committed: false, unknown: None, certain: false };
@@ -115,8 +115,17 @@ pub struct Diverged(pub Index);
 impl Log {
     /// An empty log after `base`. `history` has the configurations up to `base`.
     pub fn above(base: Index, history: ConfigurationHistory) -> Self {
-        let (first, entries, compacted) = (base.next(), VecDeque::new(), VecDeque::new());
-        Self { first, compacted, entries, commit_index: base, history, unknown: 0, bytes: 0, grown: 0 }
+        let (first, entries, compacted_digests) = (base.next(), VecDeque::new(), VecDeque::new());
+        Self {
+            first,
+            compacted_digests,
+            entries,
+            commit_index: base,
+            history,
+            unknown_count: 0,
+            bytes: 0,
+            bytes_added: 0,
+        }
     }
 
     /// The last index that is compacted away. Everything up to it is in a snapshot.
@@ -135,8 +144,8 @@ impl Log {
     }
 
     /// Bytes of all batches ever added. The difference of two readings is the growth between them.
-    pub fn grown(&self) -> u64 {
-        self.grown
+    pub fn bytes_added(&self) -> u64 {
+        self.bytes_added
     }
 
     pub fn is_empty(&self) -> bool {
@@ -145,18 +154,18 @@ impl Log {
 
     /// Removes entries up to `index`, limited to `at_most` per call. They must be committed and in a durable snapshot.
     pub fn compact(&mut self, index: Index, at_most: u64) {
-        assert!(index <= self.commit_index, "only what is committed is compacted");
+        assert!(index <= self.commit_index, "only committed entries are compacted");
         let to = index.min(self.base().plus(at_most));
         while self.first <= to {
             let removed = self.entries.pop_front().expect("entries reach up to the commit index");
             assert!(removed.unknown.is_none(), "no payload below the commit index is unknown");
             self.bytes -= removed.bytes();
             self.first = self.first.next();
-            if self.compacted.len() as u64 == WINDOW_MAX {
-                self.compacted.pop_front();
+            if self.compacted_digests.len() as u64 == WINDOW_MAX {
+                self.compacted_digests.pop_front();
             }
-            let (_, batch) = removed.accepted.expect("a committed batch is here");
-            self.compacted.push_back(batch.digest());
+            let (_, batch) = removed.accepted.expect("a committed entry has its batch");
+            self.compacted_digests.push_back(batch.digest());
         }
     }
 
@@ -166,11 +175,11 @@ impl Log {
         assert!(base > self.commit_index, "an older snapshot never replaces a newer state");
         let known = usize::try_from(base.0 - self.base().0).unwrap_or(usize::MAX).min(self.entries.len());
         for removed in self.entries.drain(..known) {
-            self.unknown -= u64::from(removed.unknown.is_some());
+            self.unknown_count -= u64::from(removed.unknown.is_some());
             self.bytes -= removed.bytes();
         }
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
-        self.compacted.clear();
+        self.compacted_digests.clear();
         self.advance_commit_index();
     }
 
@@ -178,7 +187,7 @@ impl Log {
     /// below the base nor above the commit index.
     pub fn restore_history(&mut self, index: Index, mut history: ConfigurationHistory) {
         for at in (index.next().0..=self.commit_index.0).map(Index) {
-            history.observe(at, self.held(at));
+            history.observe(at, self.accepted_batch(at));
         }
         self.history = history;
     }
@@ -200,14 +209,14 @@ impl Log {
 
     /// Number of entries with a lost record of which only the header survived.
     pub fn unknown_count(&self) -> u64 {
-        self.unknown
+        self.unknown_count
     }
 
     /// The last index whose record cannot be read.
     pub fn last_unknown(&self) -> Option<Index> {
         // Unreadable records are rare, so the scan is usually skipped.
         let position =
-            if self.unknown > 0 { self.entries.iter().rposition(|entry| entry.unknown.is_some()) } else { None };
+            if self.unknown_count > 0 { self.entries.iter().rposition(|entry| entry.unknown.is_some()) } else { None };
         position.map(|position| self.first.plus(position as u64))
     }
 
@@ -217,13 +226,13 @@ impl Log {
     }
 
     /// Whether `index` is close enough to the last entry to be stored.
-    pub fn within_reach(&self, index: Index) -> bool {
+    pub fn is_within_gap_limit(&self, index: Index) -> bool {
         index > Index::ZERO && index.0 <= self.last().0.saturating_add(GAP_MAX)
     }
 
     /// The batch accepted at `index`. Panics if there is none.
-    pub fn held(&self, index: Index) -> &Batch {
-        let (_, batch) = self.at(index).accepted.as_ref().expect("something was accepted there");
+    pub fn accepted_batch(&self, index: Index) -> &Batch {
+        let (_, batch) = self.at(index).accepted.as_ref().expect("a batch was accepted at this index");
         batch
     }
 
@@ -238,9 +247,9 @@ impl Log {
         entry.accepted.as_ref().filter(|_| entry.committed).map(|(_, batch)| batch)
     }
 
-    /// Restores an entry from the journal. [`check_reach`] must have accepted its index.
+    /// Restores an entry from the journal. [`check_gaps`] must have accepted its index.
     pub fn restore(&mut self, index: Index, entry: LogEntry) {
-        self.unknown += u64::from(entry.unknown.is_some());
+        self.unknown_count += u64::from(entry.unknown.is_some());
         self.count_bytes(0, entry.bytes());
         *self.slot(index) = entry;
         self.advance_commit_index();
@@ -260,7 +269,7 @@ impl Log {
         match &mut entry.accepted {
             Some((_, held)) if entry.committed && held.digest() != batch.digest() => return Err(Diverged(index)),
             Some((accepted, held)) if *accepted == view && held.digest() == batch.digest() && !repaired => {
-                return Ok(Acceptance { recorded: false, repaired, committed });
+                return Ok(Acceptance { needs_record: false, repaired, committed });
             }
             Some((accepted, _)) if entry.committed => *accepted = view.max(*accepted),
             accepted => *accepted = Some((view, batch)),
@@ -272,20 +281,20 @@ impl Log {
         }
         let now = entry.bytes();
         self.count_bytes(before, now);
-        self.unknown -= u64::from(repaired);
+        self.unknown_count -= u64::from(repaired);
         if committed {
             self.advance_commit_index();
         }
-        Ok(Acceptance { recorded: true, repaired, committed })
+        Ok(Acceptance { needs_record: true, repaired, committed })
     }
 
     /// Marks the batch accepted at `index` as committed. Returns `None` if it was already committed. Otherwise returns
     /// the batch, and whether the entry was `certain`.
     pub fn commit(&mut self, index: Index) -> Option<(&Batch, bool)> {
         let at = self.position(index).expect("the log begins above its base");
-        let entry = self.entries.get_mut(at).expect("only a batch at hand can be marked committed");
-        assert!(entry.unknown.is_none(), "a hidden batch must not be committed");
-        assert!(entry.accepted.is_some(), "only a batch at hand can be marked committed");
+        let entry = self.entries.get_mut(at).expect("only a stored batch can be marked committed");
+        assert!(entry.unknown.is_none(), "a batch with a newer, lost record must not be committed");
+        assert!(entry.accepted.is_some(), "only a stored batch can be marked committed");
         if mem::replace(&mut entry.committed, true) {
             return None;
         }
@@ -323,14 +332,14 @@ impl Log {
 
     /// The first index about which a promise can report anything.
     pub fn first_reported(&self) -> Index {
-        self.first.minus(self.compacted.len() as u64)
+        self.first.minus(self.compacted_digests.len() as u64)
     }
 
     /// The entry at `index` as a promise reports it; `None` if the index holds nothing. For a batch that is compacted
     /// away, the entry has only the digest.
     pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
         if let Some(position) = index.0.checked_sub(self.first_reported().0)
-            && let Some(digest) = self.compacted.get(position as usize)
+            && let Some(digest) = self.compacted_digests.get(position as usize)
         {
             let unknown = Some(Unknown { view: View::ZERO, digest: *digest, committed: true });
             return Some(PromiseEntry {
@@ -379,12 +388,12 @@ impl Log {
     /// Updates the byte counts: an entry of `before` bytes now has `now` bytes.
     fn count_bytes(&mut self, before: u64, now: u64) {
         self.bytes = self.bytes - before + now;
-        self.grown += now;
+        self.bytes_added += now;
     }
 
     fn clear_unknown(&mut self, index: Index) {
         if self.slot(index).unknown.take().is_some() {
-            self.unknown -= 1;
+            self.unknown_count -= 1;
         }
     }
 
@@ -412,26 +421,26 @@ mod tests {
     #[test]
     fn recovery_and_replica_have_the_same_gap_limit() {
         let check = |held: &[u64], commit_index, loss| {
-            check_reach(Index::ZERO, held.iter().map(|index| Index(*index)), Index(commit_index), loss)
+            check_gaps(Index::ZERO, held.iter().map(|index| Index(*index)), Index(commit_index), loss)
         };
         assert_eq!(check(&[], 0, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 2], 2, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 3], 2, false), Err(LogGap(Index(2), Index(GAP_MAX + 3))));
         assert_eq!(check(&[GAP_MAX + 1], 0, false), Err(LogGap(Index(0), Index(GAP_MAX + 1))));
         assert_eq!(check(&[1, 2], 3, false), Err(LogGap(Index(2), Index(3))), "commit index beyond the last entry");
-        let far = GAP_MAX + LOST_MAX;
+        let far = GAP_MAX + LOST_RECORDS_MAX;
         assert_eq!(check(&[far, 2 * far], 3 * far, true), Ok(()));
         assert_eq!(check(&[far + 1], 0, true), Err(LogGap(Index(0), Index(far + 1))));
         assert_eq!(check(&[1], u64::MAX - 1, true), Err(LogGap(Index(1), Index(u64::MAX - 1))));
         let above =
-            |base, held, commit_index| check_reach(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
+            |base, held, commit_index| check_gaps(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
         assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
         assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
-        // `within_reach` and `check_reach` must have the same limit.
+        // `is_within_gap_limit` and `check_gaps` must have the same limit.
         let mut log = Log::above(Index::ZERO, history());
-        assert!(log.within_reach(Index(GAP_MAX)) && !log.within_reach(Index(GAP_MAX + 1)));
+        assert!(log.is_within_gap_limit(Index(GAP_MAX)) && !log.is_within_gap_limit(Index(GAP_MAX + 1)));
         log.restore(Index(7), LogEntry::default());
-        assert!(log.within_reach(Index(GAP_MAX + 7)) && !log.within_reach(Index(GAP_MAX + 8)));
+        assert!(log.is_within_gap_limit(Index(GAP_MAX + 7)) && !log.is_within_gap_limit(Index(GAP_MAX + 8)));
     }
 
     #[test]
@@ -461,6 +470,6 @@ mod tests {
             (log.base(), log.commit_index(), log.last(), log.is_empty()),
             (Index(100), Index(100), Index(100), true)
         );
-        assert!(log.within_reach(Index(101)) && !log.within_reach(Index(101 + GAP_MAX)));
+        assert!(log.is_within_gap_limit(Index(101)) && !log.is_within_gap_limit(Index(101 + GAP_MAX)));
     }
 }

@@ -91,7 +91,7 @@ use crate::{
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
-use commit::{CommitTracker, Incomplete};
+use commit::{CommitTracker, IncompleteLog};
 use congestion::BulkTransfers;
 use delegation::Delegations;
 use divergence::Checkpoints;
@@ -105,11 +105,11 @@ use quorum_read::QuorumReads;
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 use read_index::ReadIndexRequests;
 use reads::Reads;
-use request_queue::{Executed, RequestQueue};
+use request_queue::{HasExecuted, RequestQueue};
 use snapshot::Snapshots;
 use timers::{Timer, Timers};
 use transfer::Handover;
-use turn::{Effect, Turn, Withheld};
+use turn::{Effect, Turn, WithheldEffects};
 use view_change::{Candidate, LeaderProgress, PreCandidate};
 
 /// The protocol state of one replica. Its durable part has been handed to the journal.
@@ -130,13 +130,13 @@ pub struct Replica {
     highest_round: u64,
     role: Role,
     log: Log,
-    withheld: Withheld,
+    withheld: WithheldEffects,
     links: Links,
     commits: CommitTracker,
     delegations: Delegations,
     forwards: Forwards,
     handover: Option<Handover>,
-    incomplete: Option<Incomplete>,
+    incomplete_log: Option<IncompleteLog>,
     requests: RequestQueue,
     reads: Reads,
     quorum_reads: QuorumReads,
@@ -145,21 +145,21 @@ pub struct Replica {
     checkpoints: Checkpoints,
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
-    following: Option<NodeId>,
+    followed_leader: Option<NodeId>,
     /// When this node last heard from that leader.
-    contact: Time,
+    last_contact: Time,
     /// When the link to the leader broke, unless this node has heard from the leader since.
     disconnected_at: Option<Time>,
     /// Bulk data from that leader counts as contact until this time.
-    trusted_until: Time,
-    transfers: BulkTransfers,
+    bulk_contact_until: Time,
+    bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
     /// there is a leader.
-    fetched: BTreeMap<Index, Batch>,
+    fetched_batches: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
-    timeouts: u32,
+    candidacy_timeouts: u32,
     /// Whether this node has skipped an election in favour of members that lag less, since it last heard from a leader.
     has_deferred: bool,
     progress: LeaderProgress,
@@ -167,7 +167,7 @@ pub struct Replica {
     /// When the election timer was last reset.
     election_reset_at: Time,
     /// When this leader last renewed its leadership by campaigning for a higher view.
-    renewed: Option<Time>,
+    renewed_at: Option<Time>,
     /// The commit index most recently handed to the journal.
     recorded_commit_index: Index,
     fault: Option<Fault>,
@@ -215,13 +215,13 @@ impl Replica {
             highest_round: identity.promised.round,
             role: Role::Follower,
             log,
-            withheld: Withheld::default(),
+            withheld: WithheldEffects::default(),
             links: Links::new(config, &identity, &epoch_config),
             commits: CommitTracker::new(recovered.commit_index.max(epoch_config.first.minus(1))),
             delegations: Delegations::default(),
             forwards: Forwards::new(&options),
             handover: None,
-            incomplete: recovered.loss.then(Incomplete::default),
+            incomplete_log: recovered.loss.then(IncompleteLog::default),
             requests: RequestQueue::new(&options),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
@@ -229,19 +229,19 @@ impl Replica {
             snapshots: Snapshots::default(),
             checkpoints: Checkpoints::default(),
             grants: Grants::new(now),
-            following: None,
-            contact: Time::ZERO,
+            followed_leader: None,
+            last_contact: Time::ZERO,
             disconnected_at: None,
-            trusted_until: Time::ZERO,
-            transfers: BulkTransfers::new(),
+            bulk_contact_until: Time::ZERO,
+            bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
-            fetched: BTreeMap::new(),
-            timeouts: 0,
+            fetched_batches: BTreeMap::new(),
+            candidacy_timeouts: 0,
             has_deferred: false,
             progress: LeaderProgress::new(now),
             timers,
             election_reset_at: now,
-            renewed: None,
+            renewed_at: None,
             recorded_commit_index: recovered.commit_index,
             fault: None,
             configuration: epoch_config.configuration,
@@ -262,16 +262,16 @@ impl Replica {
             return turn.ignore(Ignored::Stranger);
         }
         match message {
-            PeerMessage::Hello(hello) => return self.hello(turn, from, *hello),
+            PeerMessage::Hello(hello) => return self.hello_received(turn, from, *hello),
             PeerMessage::Refused { nonce, incarnation, why } => {
-                return self.refused(turn, from, nonce, incarnation, why);
+                return self.link_refusal_received(turn, from, nonce, incarnation, why);
             }
             _ => {}
         }
         if let Some(why) = self.reason_to_ignore(from, &message) {
             return turn.ignore(why);
         }
-        if self.is_ahead(&message) || !self.counts(from, &message) {
+        if self.is_from_later_epoch(&message) || !self.may_process(from, &message) {
             return self.handle_non_voting(turn, from, &message);
         }
         self.dispatch(turn, from, message);
@@ -281,32 +281,32 @@ impl Replica {
     fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("the caller handles these"),
-            PeerMessage::Launched(launch) => self.launched(turn, from, launch),
+            PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
             PeerMessage::Standing(status) => self.status_received(turn, from, status),
             PeerMessage::PreVote { view } => self.pre_vote_received(turn, from, view),
             PeerMessage::PreVoteReply { view, missing_leader, promised } => {
                 self.pre_vote_reply_received(turn, from, view, missing_leader, promised);
             }
-            PeerMessage::Prepare { view, from: first } => self.prepare(turn, from, view, first),
+            PeerMessage::Prepare { view, from: first } => self.prepare_received(turn, from, view, first),
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
             PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(turn, from, view, &wanted),
             PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
-            PeerMessage::Reject { view, promised } => self.rejected(turn, view, promised),
+            PeerMessage::Reject { view, promised } => self.reject_received(turn, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                self.accept(turn, from, replication::Accept { view, index, batch, commit_index, coordinator });
+                self.accept_received(turn, from, replication::Accept { view, index, batch, commit_index, coordinator });
             }
-            PeerMessage::AcceptDigest(accept) => self.accept_digest(turn, from, *accept),
-            PeerMessage::Missing { view, index, attempt } => self.missing(turn, from, view, index, attempt),
+            PeerMessage::AcceptDigest(accept) => self.accept_digest_received(turn, from, *accept),
+            PeerMessage::Missing { view, index, attempt } => self.missing_received(turn, from, view, index, attempt),
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 if self.links.incarnation(from).is_some_and(|known| incarnation > known) {
                     self.links.unverify(from);
                     return turn.ignore(Ignored::Unverified);
                 }
-                self.accepted(turn, from, view, index, digest);
+                self.accepted_received(turn, from, view, index, digest);
             }
-            PeerMessage::Chosen { view, index, digest } => self.chosen(turn, from, view, index, digest),
+            PeerMessage::Chosen { view, index, digest } => self.chosen_received(turn, from, view, index, digest),
             PeerMessage::Heartbeat { view, round, commit_index } => {
-                self.heartbeat(turn, from, view, round, commit_index)
+                self.heartbeat_received(turn, from, view, round, commit_index)
             }
             PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint } => {
                 self.heartbeat_acked(turn, from, view, round, incomplete_until, checkpoint.as_deref().copied());
@@ -317,27 +317,29 @@ impl Replica {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.delegated(turn, from, delegation::Proposal { view, index, batch, commit_index });
+                self.delegation_received(turn, from, delegation::Proposal { view, index, batch, commit_index });
             }
             PeerMessage::Probe(probe) => turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe)),
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
-            PeerMessage::Forward { nonce, batch, terms } => self.forward_received(turn, from, nonce, &batch, &terms),
-            PeerMessage::Forwarded { nonce, outcome } => self.forwarded(turn, from, nonce, outcome),
+            PeerMessage::Forward { nonce, batch, forward_options } => {
+                self.forward_received(turn, from, nonce, &batch, &forward_options)
+            }
+            PeerMessage::Forwarded { nonce, outcome } => self.forward_outcome_received(turn, from, nonce, outcome),
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
             PeerMessage::HighWaterAsk { nonce } => self.high_water_requested(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
-                self.high_water(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
+                self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
             }
             PeerMessage::ReadIndexAsk { nonce } => self.read_index_requested(turn, from, nonce),
             PeerMessage::ReadIndex { nonce, index } => self.read_index_received(turn, from, nonce, index),
-            PeerMessage::Transfer { view } => self.transferred(turn, from, view),
-            PeerMessage::Released { view } => self.released(turn, from, view),
+            PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
+            PeerMessage::Released { view } => self.release_received(turn, from, view),
             PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),
             PeerMessage::SnapshotOffer { seal } => self.snapshot_offered(turn, from, seal),
             PeerMessage::SnapshotAck { seal, next } => self.snapshot_acked(turn, from, seal, next),
             PeerMessage::SnapshotChunk { seal, number, data } => {
-                self.snapshot_chunk(turn, from, *seal, number, data);
+                self.snapshot_chunk_received(turn, from, *seal, number, data);
             }
         }
     }
@@ -350,7 +352,7 @@ impl Replica {
             Some(Ignored::Unverified)
         } else {
             let is_too_new = self.options.level < level::NEWEST_LEVEL && message.level() > self.options.level;
-            let is_out_of_range = message.latest_view().round_within() > View::ROUND_MAX;
+            let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
             (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
         }
     }
@@ -372,7 +374,7 @@ impl Replica {
                     turn.note(Note::Accepted { view, index, digest });
                     self.requests.note_durable(index, turn.now);
                     if coordinator == self.me {
-                        self.accepted(turn, self.me, view, index, digest);
+                        self.accepted_received(turn, self.me, view, index, digest);
                     } else {
                         let incarnation = self.incarnation;
                         let to = NodeSet::only(coordinator);
@@ -389,8 +391,8 @@ impl Replica {
 
     /// Ends one iteration of the driver's loop: proposes queued requests, starts a round that confirms waiting reads,
     /// and records the commit index if the journal is about to sync anyway.
-    pub fn end_turn(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: Executed) {
-        self.forward_gathered(turn);
+    pub fn end_turn(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: HasExecuted) {
+        self.forward_queued(turn);
         self.request_read_index(turn);
         self.propose_ready(turn, next_expiry, has_executed);
         self.confirm_reads(turn);
@@ -414,7 +416,7 @@ impl Replica {
 
     /// Stops leading because the node shuts down, and refuses every request that still waits.
     pub fn shut_down(&mut self, turn: &mut Turn) {
-        if self.is_active() {
+        if self.is_leader_or_candidate() {
             self.become_follower(turn, StepDown::Stopping);
         }
         self.refuse_waiting(turn);
@@ -480,7 +482,7 @@ impl Replica {
 
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
     pub fn is_incomplete(&self) -> bool {
-        self.incomplete.is_some()
+        self.incomplete_log.is_some()
     }
 
     /// Whether this replica waits for a snapshot, or for the repair of its log.
@@ -497,7 +499,7 @@ impl Replica {
     pub fn leader(&self) -> Option<NodeId> {
         match self.role {
             Role::Leader(_) => Some(self.me),
-            _ => self.following,
+            _ => self.followed_leader,
         }
     }
 
@@ -509,7 +511,7 @@ impl Replica {
             Role::Follower => message::Role::Follower,
             Role::PreCandidate(_) => message::Role::PreCandidate,
             Role::Candidate(_) => message::Role::Candidate,
-            Role::Leader(leader) if leader.opened => message::Role::Leader,
+            Role::Leader(leader) if leader.is_window_open => message::Role::Leader,
             Role::Leader(_) => message::Role::Recovering,
         }
     }
@@ -520,10 +522,10 @@ impl Replica {
     }
 
     fn is_running(&self) -> bool {
-        self.links.complete()
+        self.links.is_bootstrap_complete()
     }
 
-    fn is_active(&self) -> bool {
+    fn is_leader_or_candidate(&self) -> bool {
         matches!(self.role, Role::Leader(_) | Role::Candidate(_))
     }
 
@@ -545,23 +547,23 @@ impl Replica {
     }
 
     fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader { leader: self.following }
+        Refusal::NotLeader { leader: self.followed_leader }
     }
 
     // ---- Role changes. Only these functions assign `role`.
 
     /// Promises `view` if it is higher than the current promise. `leader` is set if the message came from that view's
     /// leader; this replica then follows that leader.
-    fn adopt(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
-        assert!(view >= self.promised, "promises never go back");
+    fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
+        assert!(view >= self.promised, "the promised view never decreases");
         let is_higher = view > self.promised;
         if is_higher {
-            self.bind(turn, view);
+            self.promise_view(turn, view);
         }
         if let Some(leader) = leader {
-            self.following = Some(leader);
-            (self.contact, self.disconnected_at) = (turn.now, None);
-            self.trusted_until = turn.now + self.grace();
+            self.followed_leader = Some(leader);
+            (self.last_contact, self.disconnected_at) = (turn.now, None);
+            self.bulk_contact_until = turn.now + self.bulk_grace_period();
             self.end_election();
         }
         if is_higher || leader.is_some() {
@@ -573,7 +575,7 @@ impl Replica {
     }
 
     /// Promises `view`: nothing below it is accepted from now on. The promise is durable once the journal covers it.
-    fn bind(&mut self, turn: &mut Turn, view: View) {
+    fn promise_view(&mut self, turn: &mut Turn, view: View) {
         assert!(view > self.promised, "a promise is made once");
         self.promised = view;
         self.highest_round = self.highest_round.max(view.round);
@@ -581,21 +583,21 @@ impl Replica {
         self.promise_ticket = turn.journal.ticket();
         turn.note(Note::Promised { view });
         self.delegations.clear();
-        self.following = None;
+        self.followed_leader = None;
         self.forwards.refuse_all(turn, &self.options, None);
         self.index_requests.refuse_all(turn, None);
     }
 
     fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
         let view = self.promised;
-        let was_active = self.is_active();
+        let was_active = self.is_leader_or_candidate();
         match core::mem::replace(&mut self.role, Role::Follower) {
             Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
             Role::PreCandidate(_) | Role::Follower => {}
         }
-        if self.following == Some(self.me) {
-            self.following = None;
+        if self.followed_leader == Some(self.me) {
+            self.followed_leader = None;
         }
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_active {
@@ -606,20 +608,20 @@ impl Replica {
     }
 
     fn become_pre_candidate(&mut self, pre_vote: PreCandidate) {
-        assert!(!self.is_active(), "a leader or candidate steps down first");
+        assert!(!self.is_leader_or_candidate(), "a leader or candidate steps down first");
         self.role = Role::PreCandidate(pre_vote);
     }
 
     fn become_candidate(&mut self, candidate: Candidate) {
-        assert!(candidate.view == self.promised, "one's own view is promised first");
-        assert!(candidate.view.node == self.me, "a view is led by the node it names");
+        assert!(candidate.view == self.promised, "a candidate has promised its own view");
+        assert!(candidate.view.node == self.me, "a candidate owns its view");
         self.role = Role::Candidate(candidate);
     }
 
     fn become_leader(&mut self, leader: Leader) {
         assert!(leader.view == self.promised, "a leader has promised nothing higher");
-        assert!(matches!(self.role, Role::Candidate(_)), "only a candidate comes to lead");
-        self.following = Some(self.me);
+        assert!(matches!(self.role, Role::Candidate(_)), "only a candidate becomes the leader");
+        self.followed_leader = Some(self.me);
         self.role = Role::Leader(Box::new(leader));
         self.end_election();
         self.reset_comparisons();
@@ -628,20 +630,20 @@ impl Replica {
     /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self) {
-        (self.timeouts, self.has_deferred) = (0, false);
-        if !self.fetched.is_empty() {
-            self.fetched.clear();
+        (self.candidacy_timeouts, self.has_deferred) = (0, false);
+        if !self.fetched_batches.is_empty() {
+            self.fetched_batches.clear();
         }
     }
 
     /// Refuses every client and peer that waits for this node as the leader.
     fn refuse_waiting(&mut self, turn: &mut Turn) {
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_all(turn, &self.options, leader);
         self.reads.refuse_all(turn, leader);
         self.forwards.refuse_all(turn, &self.options, leader);
         self.index_requests.refuse_all(turn, leader);
-        self.index_requests.dismiss(turn);
+        self.index_requests.refuse_followers(turn);
     }
 
     fn reset_election_timer(&mut self, turn: &mut Turn) {
@@ -650,7 +652,7 @@ impl Replica {
         self.timers[Timer::Election] = turn.now + timeout + jitter(turn.rng, timeout);
     }
 
-    fn fence(&mut self, fault: Fault) {
+    fn stop_with_fault(&mut self, fault: Fault) {
         self.fault.get_or_insert(fault);
     }
 }

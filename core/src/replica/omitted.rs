@@ -94,7 +94,7 @@ impl Replica {
         for (index, batch) in batches {
             if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
                 omitted.wanted.remove(&index);
-                self.fetched.insert(index, batch);
+                self.fetched_batches.insert(index, batch);
             }
         }
         if omitted.wanted.len() == wanted_before {

@@ -1,7 +1,7 @@
 //! Pending reads: a queue of reads that wait for an answer from peers before they can be evaluated.
 //!
 //! ```text
-//!   arrived --(request sent)--> in flight --(answer names an index)--> draining --(index applied)--> out
+//!   arrived --(request sent)--> in flight --(answer gives an index)--> answered --(index applied)--> out
 //! ```
 //!
 //! Only one request to peers is in flight, and all reads that arrived before it share it. Later reads wait for the next
@@ -20,7 +20,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 pub(super) struct PendingReads<Q> {
     arrived: Vec<Read>,
     in_flight: Option<InFlight<Q>>,
-    draining: VecDeque<Draining>,
+    answered: VecDeque<AnsweredReads>,
     /// Number of the last request in this incarnation.
     counter: u64,
 }
@@ -36,7 +36,7 @@ pub(super) struct InFlight<Q> {
 
 /// Reads whose request has been answered. They wait until `index` is applied.
 #[derive(Clone, Debug)]
-struct Draining {
+struct AnsweredReads {
     index: Index,
     since: Time,
     reads: Vec<Read>,
@@ -44,7 +44,7 @@ struct Draining {
 
 impl<Q> Default for PendingReads<Q> {
     fn default() -> Self {
-        Self { arrived: Vec::new(), in_flight: None, draining: VecDeque::new(), counter: 0 }
+        Self { arrived: Vec::new(), in_flight: None, answered: VecDeque::new(), counter: 0 }
     }
 }
 
@@ -52,7 +52,7 @@ impl<Q> PendingReads<Q> {
     /// Number of reads in progress.
     pub(super) fn len(&self) -> usize {
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
-        self.arrived.len() + in_flight + self.draining.iter().map(|draining| draining.reads.len()).sum::<usize>()
+        self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
     }
 
     /// Adds a read. The next request to peers will cover it.
@@ -72,7 +72,7 @@ impl<Q> PendingReads<Q> {
 
     /// Starts a request for all reads that have arrived. Returns the request's number.
     pub(super) fn ask(&mut self, request: Q, now: Time) -> u64 {
-        assert!(self.in_flight.is_none(), "one question at a time");
+        assert!(self.in_flight.is_none(), "only one request is in flight");
         self.counter += 1;
         let reads = core::mem::take(&mut self.arrived);
         self.in_flight = Some(InFlight { number: self.counter, request, since: now, reads });
@@ -89,8 +89,8 @@ impl<Q> PendingReads<Q> {
 
     /// Records the answer to the current request: its reads must see everything up to `index`.
     pub(super) fn answer(&mut self, index: Index) {
-        let InFlight { since, reads, .. } = self.in_flight.take().expect("only a question is answered");
-        self.draining.push_back(Draining { index, since, reads });
+        let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
+        self.answered.push_back(AnsweredReads { index, since, reads });
     }
 
     /// Ends the current request without an answer, and returns its reads.
@@ -105,7 +105,7 @@ impl<Q> PendingReads<Q> {
 
     /// Moves every read to the next request, because the answers received so far are no longer valid.
     pub(super) fn ask_again(&mut self) {
-        let answered = self.draining.drain(..).flat_map(|draining| draining.reads);
+        let answered = self.answered.drain(..).flat_map(|answered| answered.reads);
         let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
         self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
     }
@@ -124,7 +124,7 @@ impl<Q> PendingReads<Q> {
             .take_if(|in_flight| in_flight.since < time)
             .map_or_else(Vec::new, |in_flight| in_flight.reads);
         // Requests are sent one at a time, so the oldest comes first.
-        while let Some(mut expired) = self.draining.pop_front_if(|draining| draining.since < time) {
+        while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < time) {
             taken.append(&mut expired.reads);
         }
         if time == Time::NEVER {
@@ -134,20 +134,20 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Removes and returns the reads of one answered request whose index has been applied.
-    pub(super) fn take_drained(&mut self, applied: Index) -> Option<Vec<Read>> {
+    pub(super) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
-        if self.draining.is_empty() {
+        if self.answered.is_empty() {
             return None;
         }
-        let position = self.draining.iter().position(|draining| draining.index <= applied)?;
-        self.draining.remove(position).map(|draining| draining.reads)
+        let position = self.answered.iter().position(|answered| answered.index <= applied)?;
+        self.answered.remove(position).map(|answered| answered.reads)
     }
 
     /// Drops the reads of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads);
-        let draining = self.draining.iter_mut().map(|draining| &mut draining.reads);
-        for reads in in_flight.chain(draining).chain([&mut self.arrived]) {
+        let answered = self.answered.iter_mut().map(|answered| &mut answered.reads);
+        for reads in in_flight.chain(answered).chain([&mut self.arrived]) {
             reads.retain(|read| read.connection != connection);
         }
     }

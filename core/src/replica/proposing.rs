@@ -17,7 +17,7 @@ use super::{
     admission::Waiter,
     admission::{Request, refuse},
     leader::Leader,
-    request_queue::{Cut, Executed},
+    request_queue::{BatchInputs, HasExecuted},
     turn::Turn,
 };
 use crate::{
@@ -62,7 +62,7 @@ impl Replica {
         if leader.successor.is_some() {
             return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
         }
-        if leader.stalls {
+        if leader.is_disk_stalled {
             return refuse(turn, waiter, Refusal::NoStorage);
         }
         if self.is_log_full() {
@@ -92,15 +92,15 @@ impl Replica {
     fn next_proposal(&self, now: Time, next_expiry: Option<Time>) -> Option<Next> {
         let Role::Leader(leader) = &self.role else { return None };
         let next = leader.window.next();
-        let fills = || leader.fill_until >= next || self.boundary().is_some();
+        let fills = || leader.fill_until >= next || self.epoch_boundary().is_some();
         let tick_due = || fills() || leader.tick_at(next_expiry).is_some_and(|tick| now >= tick);
-        if !leader.opened {
-            (leader.start.is_some() && self.has_room()).then_some(Next::Start)
-        } else if !self.has_room() {
+        if !leader.is_window_open {
+            (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
+        } else if !self.window_has_room() {
             None
         } else if leader.gap_until >= next {
             Some(Next::Gap)
-        } else if leader.change.is_some() {
+        } else if leader.pending_change.is_some() {
             Some(Next::Change)
         } else if self.batch_at(leader, now).is_some_and(|at| at <= now) {
             Some(Next::Queued)
@@ -112,31 +112,31 @@ impl Replica {
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
     fn batch_at(&self, leader: &Leader, now: Time) -> Option<Time> {
-        self.requests.ready_at(&self.options, now, leader.is_gathering(self.me))
+        self.requests.ready_at(&self.options, now, leader.waits_for_own_sync(self.me))
     }
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, it waits for an acceptance.
     pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        if !leader.opened || !self.has_room() {
+        if !leader.is_window_open || !self.window_has_room() {
             return None;
         }
         Time::earlier(leader.tick_at(next_expiry), self.batch_at(leader, now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.
-    pub(super) fn propose_ready(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: Executed) {
-        self.requests.backlog.expire_first(turn);
+    pub(super) fn propose_ready(&mut self, turn: &mut Turn, next_expiry: Option<Time>, has_executed: HasExecuted) {
+        self.requests.backlog.expire_front(turn);
         while let Some(next) = self.next_proposal(turn.now, next_expiry) {
             match next {
                 Next::Start => {
-                    let start = self.role.leader_mut().start.take().expect("just seen");
+                    let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
                     self.propose(turn, start, false, None);
                 }
                 Next::Gap => self.propose(turn, Batch::noop(), false, None),
                 Next::Change => {
-                    let change = self.role.leader_mut().change.take().expect("just seen");
+                    let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
                     self.propose(turn, change, false, None);
                 }
                 Next::Queued => self.propose_queued(turn, has_executed),
@@ -149,42 +149,47 @@ impl Replica {
         }
     }
 
-    fn propose_queued(&mut self, turn: &mut Turn, has_executed: Executed) {
-        let has_learner = self.has_lagging_learner(turn.now);
+    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted) {
+        let has_lagging_learner = self.has_lagging_learner(turn.now);
         let leader = self.role.leader_mut();
-        let cut = Cut { index: leader.window.next(), stamp: leader.stamp(turn.now), has_executed, has_learner };
+        let cut = BatchInputs {
+            index: leader.window.next(),
+            stamp: leader.stamp(turn.now),
+            has_executed,
+            has_lagging_learner,
+        };
         let (batch, origin) = self.requests.cut(turn, &self.options, &cut);
         self.propose(turn, batch, false, origin);
     }
 
     /// Whether the window has room for another proposal, and its index belongs to this epoch.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn window_has_room(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let next = leader.window.next();
         leader.successor.is_none()
             && next <= self.log.commit_index().plus(self.configuration.window())
-            && self.boundary().is_none_or(|boundary| next <= boundary)
+            && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
     }
 
     /// Whether a fetched entry at `index` could move this leader's window beyond the no-ops of a later view.
-    pub(super) fn may_outrun(&self, leader: &Leader, index: Index) -> bool {
+    pub(super) fn may_break_exclusivity(&self, leader: &Leader, index: Index) -> bool {
         let is_new = || index > self.log.commit_index() && !self.log.at(index).committed;
-        self.configuration.index_exclusivity() && index > leader.recovered && is_new()
+        self.configuration.index_exclusivity() && index > leader.recovered_until && is_new()
     }
 
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
     pub fn schedule_start(&mut self, start: Batch) {
-        self.role.leader_mut().start = Some(start);
+        self.role.leader_mut().start_batch = Some(start);
     }
 
     /// Whether the recovered range and any start batch after it are committed, so that the window can open once they
     /// are applied.
     pub fn wants_to_open_window(&self) -> bool {
         let recovered = |leader: &Leader| {
-            let last = leader.recovered.max(leader.window.last());
-            !leader.opened && leader.start.is_none() && self.log.commit_index() >= last
+            let last = leader.recovered_until.max(leader.window.last());
+            !leader.is_window_open && leader.start_batch.is_none() && self.log.commit_index() >= last
         };
         matches!(&self.role, Role::Leader(leader) if recovered(leader)) && !self.has_lost_state()
     }
@@ -194,14 +199,14 @@ impl Replica {
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
         let commit_index = self.log.commit_index();
         let leader = self.role.leader_mut();
-        assert!(!leader.opened && commit_index >= leader.recovered, "the recovered range comes first");
-        leader.opened = true;
+        assert!(!leader.is_window_open && commit_index >= leader.recovered_until, "the recovered range comes first");
+        leader.is_window_open = true;
         if self.configuration.index_exclusivity() {
-            leader.gap_until = leader.recovered.plus(self.configuration.window());
+            leader.gap_until = leader.recovered_until.plus(self.configuration.window());
         }
-        leader.stamped = (log_time, turn.now);
-        leader.counts_since = commit_index;
-        if !self.log.history().ahead(commit_index).disks.is_empty() {
+        leader.last_stamp = (log_time, turn.now);
+        leader.stamp_base_index = commit_index;
+        if !self.log.history().epoch_after(commit_index).disks.is_empty() {
             // Removed members wait for the first entry of the epoch.
             leader.fill_until(Some(self.epochs.first));
         }
@@ -213,6 +218,6 @@ impl Replica {
     /// The recipients of the results of the batch executed at `index`.
     pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
         let batch = self.log.committed(index).expect("executed entries are committed");
-        self.requests.take_waiters(turn, &self.options, (index, batch), self.following)
+        self.requests.take_waiters(turn, &self.options, (index, batch), self.followed_leader)
     }
 }

@@ -75,7 +75,7 @@ impl Replica {
 
     /// Whether reads are waiting for a new request to be sent. No request is sent between two epochs.
     pub(super) fn wants_high_water(&self) -> bool {
-        self.quorum_reads.wants_request() && self.participates()
+        self.quorum_reads.wants_request() && self.may_vote()
     }
 
     /// Starts a round for all reads that have arrived.
@@ -99,29 +99,29 @@ impl Replica {
         turn.send(NodeSet::only(from), PeerMessage::HighWater { nonce, high, commit_index, view });
     }
 
-    pub(super) fn high_water(
+    pub(super) fn high_water_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
         nonce: (Incarnation, u64),
-        reach: HighWaterReply,
+        reply: HighWaterReply,
     ) {
         let (incarnation, epoch) = (self.incarnation, self.epoch());
         let Some(in_flight) = self
             .quorum_reads
             .in_flight_mut()
-            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reach.view.epoch() == epoch)
+            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reply.view.epoch() == epoch)
         else {
             return turn.ignore(Ignored::Unasked);
         };
         let round = &mut in_flight.request;
         round.answered.insert(from);
-        round.high = round.high.max(reach.high);
-        self.highest_round = self.highest_round.max(reach.view.round);
+        round.high = round.high.max(reply.high);
+        self.highest_round = self.highest_round.max(reply.view.round);
         // A leader must learn about commits of other views only through the `commit` module, because they may be at
         // indexes where it has proposals of its own.
         if !matches!(self.role, Role::Leader(_)) {
-            self.commits.note_chosen(reach.commit_index);
+            self.commits.note_chosen(reply.commit_index);
             self.fetch_if_missing(turn, from);
         }
         self.conclude_quorum_reads(turn);

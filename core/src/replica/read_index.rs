@@ -60,13 +60,13 @@ struct FollowerRequest {
     nonce: (Incarnation, u64),
     /// The heartbeat round that will confirm the request, and the read index assigned to it; `None` until that round
     /// starts.
-    noted: Option<(u64, Index)>,
+    confirmation: Option<(u64, Index)>,
 }
 
 impl ReadIndexRequests {
     /// Removes and returns the reads of one answered request whose index has been applied.
-    pub(super) fn take_drained(&mut self, applied: Index) -> Option<Vec<Read>> {
-        self.reads.take_drained(applied)
+    pub(super) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
+        self.reads.take_ready(applied)
     }
 
     /// Drops the reads of a closed connection.
@@ -96,7 +96,7 @@ impl ReadIndexRequests {
     // ---- The leader's side.
 
     /// Tells every waiting follower that this node does not lead.
-    pub(super) fn dismiss(&mut self, turn: &mut Turn) {
+    pub(super) fn refuse_followers(&mut self, turn: &mut Turn) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
             turn.send(NodeSet::only(node), PeerMessage::ReadIndex { nonce: request.nonce, index: None });
         }
@@ -104,25 +104,26 @@ impl ReadIndexRequests {
 
     /// Moves all requests to the next round, because the leader moves to a new view.
     pub(super) fn confirm_again(&mut self) {
-        self.follower_requests.values_mut().for_each(|request| request.noted = None);
+        self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
 
     /// Whether requests are waiting for a heartbeat round, and none of them belongs to a round in progress.
-    pub(super) fn want_round(&self) -> bool {
-        !self.follower_requests.is_empty() && self.follower_requests.values().all(|request| request.noted.is_none())
+    pub(super) fn wants_round(&self) -> bool {
+        !self.follower_requests.is_empty()
+            && self.follower_requests.values().all(|request| request.confirmation.is_none())
     }
 
     /// A heartbeat round starts. It confirms every request that has arrived by now.
     pub(super) fn begin_round(&mut self, round: u64, index: Index) {
         for request in self.follower_requests.values_mut() {
-            request.noted.get_or_insert((round, index));
+            request.confirmation.get_or_insert((round, index));
         }
     }
 
     /// Answers the requests whose round a phase 2 quorum has acknowledged.
     pub(super) fn confirm(&mut self, turn: &mut Turn, by_quorum: impl Fn(u64) -> bool) {
         self.follower_requests.retain(|node, request| {
-            let Some((_, index)) = request.noted.filter(|(round, _)| by_quorum(*round)) else { return true };
+            let Some((_, index)) = request.confirmation.filter(|(round, _)| by_quorum(*round)) else { return true };
             answer(turn, *node, request.nonce, index);
             false
         });
@@ -151,7 +152,7 @@ impl Replica {
     }
 
     pub(super) fn wants_read_index(&self) -> bool {
-        self.index_requests.reads.wants_request() && self.participates()
+        self.index_requests.reads.wants_request() && self.may_vote()
     }
 
     /// Asks the leader for one read index for all reads that have arrived.
@@ -160,7 +161,7 @@ impl Replica {
             return;
         }
         let Some(leader) = self.forwards_to() else {
-            return self.index_requests.refuse_all(turn, self.following.filter(|leader| *leader != self.me));
+            return self.index_requests.refuse_all(turn, self.followed_leader.filter(|leader| *leader != self.me));
         };
         if self.wants_read_index() {
             let number = self.index_requests.reads.ask(leader, turn.now);
@@ -185,7 +186,7 @@ impl Replica {
             Some(index) => self.index_requests.reads.answer(index),
             // That node may not know the new leader. Clients are not referred back to it.
             None => {
-                let leader = self.following.filter(|leader| *leader != self.me && *leader != from);
+                let leader = self.followed_leader.filter(|leader| *leader != self.me && *leader != from);
                 let reads = self.index_requests.reads.cancel_request();
                 reads.iter().for_each(|read| refuse(turn, read, Refusal::NotLeader { leader }));
             }
@@ -195,7 +196,7 @@ impl Replica {
     /// The cut-off for timeouts: reads whose request was sent before this time have timed out. Between two epochs all
     /// reads time out, because no request is sent then, and a slow disk may delay the next epoch for a long time.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
-        if self.participates() { now - self.options.election_timeout } else { Time::NEVER }
+        if self.may_vote() { now - self.options.election_timeout } else { Time::NEVER }
     }
 
     /// Retries an unanswered request, and refuses reads that have timed out.
@@ -210,7 +211,7 @@ impl Replica {
     /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
     pub(super) fn give_up_read_index(&mut self, turn: &mut Turn, time: Time) {
         let late = self.index_requests.reads.take_older_than(time);
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         late.iter().for_each(|read| refuse(turn, read, Refusal::NotLeader { leader }));
     }
 
@@ -230,7 +231,9 @@ impl Replica {
                 self.index_requests.follower_requests.remove(&from);
                 answer(turn, from, nonce, index);
             }
-            None => _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, noted: None }),
+            None => {
+                _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ pub struct Read {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
     /// Reads that wait for the next heartbeat round.
-    fresh: Vec<Read>,
+    unsent: Vec<Read>,
     /// When the first of those reads arrived.
     since: Time,
     /// Reads whose round is in progress.
@@ -84,7 +84,7 @@ impl Reads {
     fn len(&self) -> usize {
         let sent = self.sent.iter().map(|sent| sent.reads.len());
         let confirmed = self.confirmed.iter().map(|(_, reads)| reads.len());
-        self.fresh.len() + sent.chain(confirmed).sum::<usize>()
+        self.unsent.len() + sent.chain(confirmed).sum::<usize>()
     }
 
     /// Moves all reads back to the next round, because the leader moves to a new view. That includes confirmed reads:
@@ -93,14 +93,14 @@ impl Reads {
         self.since = self.sent.front().map_or(self.since, |first| first.since);
         let sent = self.sent.drain(..).flat_map(|sent| sent.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
-        self.fresh.extend(sent.chain(confirmed));
+        self.unsent.extend(sent.chain(confirmed));
     }
 
     /// Refuses every read, because this node no longer leads. That includes confirmed reads: they no longer need a
     /// leader, but the index they wait for may never be committed.
     pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.confirm_again();
-        for read in self.fresh.drain(..) {
+        for read in self.unsent.drain(..) {
             refuse(turn, &read, Refusal::NotLeader { leader });
         }
     }
@@ -109,7 +109,7 @@ impl Reads {
     pub(super) fn forget(&mut self, connection: ConnectionId) {
         let sent = self.sent.iter_mut().map(|sent| &mut sent.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
-        for reads in sent.chain(confirmed).chain([&mut self.fresh]) {
+        for reads in sent.chain(confirmed).chain([&mut self.unsent]) {
             reads.retain(|read| read.connection != connection);
         }
     }
@@ -140,10 +140,10 @@ impl Replica {
                 self.reads.confirmed.push_back((index, Vec::from([read])));
             }
             None => {
-                if self.reads.fresh.is_empty() {
+                if self.reads.unsent.is_empty() {
                     self.reads.since = turn.now;
                 }
-                self.reads.fresh.push(read);
+                self.reads.unsent.push(read);
             }
         }
     }
@@ -157,8 +157,8 @@ impl Replica {
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, applied: Index) -> Option<Vec<Read>> {
         let confirmed = self.reads.confirmed.pop_front_if(|(index, _)| *index <= applied);
-        let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_drained(applied));
-        reads.or_else(|| self.index_requests.take_drained(applied))
+        let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
+        reads.or_else(|| self.index_requests.take_ready(applied))
     }
 
     /// The index that a read arriving now must see.
@@ -171,9 +171,9 @@ impl Replica {
 
     pub(super) fn wants_confirm(&self) -> bool {
         // Reads that arrive during a round share the next one.
-        let opened = matches!(&self.role, Role::Leader(leader) if leader.opened);
-        let reads = !self.reads.fresh.is_empty() && self.reads.sent.is_empty();
-        opened && (reads || self.index_requests.want_round()) && self.participates()
+        let opened = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
+        let reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
+        opened && (reads || self.index_requests.wants_round()) && self.may_vote()
     }
 
     pub(super) fn confirm_reads(&mut self, turn: &mut Turn) {
@@ -187,7 +187,7 @@ impl Replica {
     /// The commit index that this leader may advertise: zero until its recovered range is committed.
     pub(super) fn advertised_commit_index(&self) -> Index {
         match &self.role {
-            Role::Leader(leader) if leader.opened => self.log.commit_index(),
+            Role::Leader(leader) if leader.is_window_open => self.log.commit_index(),
             _ => Index::ZERO,
         }
     }
@@ -196,16 +196,16 @@ impl Replica {
     /// instead. Rounds for reads do not postpone the regular heartbeat, because a steady stream of reads would then
     /// prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
-        let stalls = self.disk_stalls(turn);
-        if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.disk_lags(turn) {
+        let stalls = self.is_disk_stalled(turn);
+        if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
         self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
         leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
-        leader.stalls = stalls;
-        if stalls && leader.opened && !is_alone && leader.window.last() <= self.log.commit_index() {
+        leader.is_disk_stalled = stalls;
+        if stalls && leader.is_window_open && !is_alone && leader.window.last() <= self.log.commit_index() {
             leader.fill_until(Some(leader.window.next()));
         }
         let Role::Leader(leader) = &self.role else { return };
@@ -221,17 +221,17 @@ impl Replica {
         let others = self.others();
         let leader = self.role.leader();
         let index = self.read_index(leader);
-        let confirms = leader.opened && self.participates();
+        let confirms = leader.is_window_open && self.may_vote();
         let leader = self.role.leader_mut();
         leader.round += 1;
         let (view, round) = (leader.view, leader.round);
-        if self.options.selects_members() {
+        if self.options.selects_members_by_latency() {
             leader.latency.heartbeat_sent(others, round, turn.now);
         }
         leader.lease.heartbeat_sent(round, turn.now);
-        if confirms && !self.reads.fresh.is_empty() {
-            turn.note(Note::ReadNoted { index });
-            let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.fresh));
+        if confirms && !self.reads.unsent.is_empty() {
+            turn.note(Note::ReadQueued { index });
+            let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.unsent));
             self.reads.sent.push_back(ReadRound { round, index, since, at: turn.now, reads });
         }
         if confirms {
@@ -250,7 +250,7 @@ impl Replica {
             let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.round >= round).map(|(node, _)| *node).collect();
             quorums.has_phase2_quorum(acked.with(self.me))
         };
-        lease.acknowledged(by_quorum);
+        lease.renew(by_quorum);
         while let Some(sent) = self.reads.sent.pop_front_if(|sent| by_quorum(sent.round)) {
             let ReadRound { index, since, at, reads, .. } = sent;
             if self.options.is_slow(turn.now.since(since)) {
@@ -263,7 +263,14 @@ impl Replica {
         self.index_requests.confirm(turn, by_quorum);
     }
 
-    pub(super) fn heartbeat(&mut self, turn: &mut Turn, from: NodeId, view: View, round: u64, commit_index: Index) {
+    pub(super) fn heartbeat_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        round: u64,
+        commit_index: Index,
+    ) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
@@ -275,7 +282,7 @@ impl Replica {
         if self.has_given_up_leader(turn) {
             return self.learn_commit_index(turn, view, commit_index);
         }
-        self.grants.give(from, turn.now);
+        self.grants.grant(from, turn.now);
         self.learn_commit_index(turn, view, commit_index);
         let incomplete_until = if self.lacks_state() { Some(Index::ZERO) } else { self.incomplete_until() };
         let checkpoint = self.checkpoint().map(Box::new);
@@ -309,8 +316,8 @@ impl Replica {
         }
         let ack = leader.acks.entry(from).or_default();
         ack.round = ack.round.max(round);
-        ack.received = turn.now;
-        (ack.at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
+        ack.received_at = turn.now;
+        (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
         leader.latency.heartbeat_acked(from, round, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(furthest)));
         self.compare_state(turn, from, checkpoint);
@@ -320,12 +327,12 @@ impl Replica {
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
         // In a new view, the followers have not had time to acknowledge a heartbeat yet.
-        now.since(leader.since) < self.options.election_timeout || self.is_acknowledged(leader, now)
+        now.since(leader.elected_at) < self.options.election_timeout || self.is_acknowledged(leader, now)
     }
 
     /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within an election timeout.
     pub(super) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
-        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.at) < self.options.election_timeout);
+        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.options.election_timeout);
         let acked: NodeSet = recent.map(|(node, _)| *node).collect();
         self.configuration.quorums().has_phase2_quorum(acked.with(self.me))
     }
@@ -339,19 +346,22 @@ impl Replica {
     /// - It accepts no writes.
     /// - A write has taken an election timeout longer than expected for its size.
     /// - The log is full, and the disk has had no room for a snapshot for an election timeout.
-    pub fn disk_stalls(&self, turn: &Turn) -> bool {
+    pub fn is_disk_stalled(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
         }
         let room = turn.journal.full_since().filter(|_| self.is_log_full());
-        let due = turn.journal.waiting_since().map(|since| since + turn.journal.transfer_time().min(self.grace()));
+        let due = turn
+            .journal
+            .waiting_since()
+            .map(|since| since + turn.journal.transfer_time().min(self.bulk_grace_period()));
         Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
     /// Whether this leader's disk has not answered for an election timeout, and the other members had committed every
     /// entry of the pending write an election timeout ago. Then their disks are faster, whatever the size of the write.
     /// Committing only some of those entries proves nothing, because members group their records differently.
-    fn disk_lags(&self, turn: &Turn) -> bool {
+    fn is_disk_lagging(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A proposal that was reassigned from its delegate is accepted a second time. That acceptance waits for the
         // disk although the proposal is already durable.
@@ -359,6 +369,6 @@ impl Replica {
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
             && leader
                 .earlier_commit_index()
-                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_in_round())
+                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_round())
     }
 }

@@ -45,11 +45,11 @@ use alloc::{boxed::Box, vec::Vec};
 pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
-const BACKOFF_MAX: u32 = 4;
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 /// The bounds of a follower's send window, in bytes. A follower that is behind the quorum is skipped while its send
 /// window is full.
-const INFLIGHT_MIN: u64 = 32 << 10;
-const INFLIGHT_MAX: u64 = 32 << 20;
+const INFLIGHT_BYTES_MIN: u64 = 32 << 10;
+const INFLIGHT_BYTES_MAX: u64 = 32 << 20;
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ pub(super) struct Inflights {
 /// first retransmission comes after `retry_timeout`.
 pub(super) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
     let interval = retry_interval(options);
-    let wait = interval.times(1 << resent.min(BACKOFF_MAX)).min(options.election_timeout.max(interval));
+    let wait = interval.times(1 << resent.min(BACKOFF_DOUBLINGS_MAX)).min(options.election_timeout.max(interval));
     now.since(sent) >= if resent == 0 { retry_timeout } else { wait }
 }
 
@@ -85,7 +85,7 @@ impl Accept {
 
     /// The message to retransmit to receivers that may already have the batch. `attempt` is the number of
     /// retransmissions.
-    pub(super) fn repetition(self, attempt: u32) -> PeerMessage {
+    pub(super) fn retransmission(self, attempt: u32) -> PeerMessage {
         if !self.batch.is_large() {
             return self.message();
         }
@@ -100,7 +100,10 @@ impl Replica {
     /// Proposes a batch of the recovered range in this leader's own view.
     pub(super) fn propose_recovered(&mut self, turn: &mut Turn, index: Index, batch: Batch) {
         let leader = self.role.leader();
-        assert!(index == leader.window.next() && index <= leader.recovered, "the recovered range goes out in order");
+        assert!(
+            index == leader.window.next() && index <= leader.recovered_until,
+            "the recovered range goes out in order"
+        );
         self.propose(turn, batch, true, None);
     }
 
@@ -134,7 +137,7 @@ impl Replica {
             };
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
             turn.send_with(with_batch, || accept().message());
-            turn.send_with(with_digest, || accept().repetition(0));
+            turn.send_with(with_digest, || accept().retransmission(0));
         } else {
             turn.send(
                 NodeSet::only(coordinator),
@@ -156,10 +159,10 @@ impl Replica {
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
-                window: SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_MAX),
+                window: SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_BYTES_MAX),
                 retransmitted: Time::ZERO,
             });
-            let is_full = window.in_flight() >= INFLIGHT_MIN && window.in_flight() >= window.capacity();
+            let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();
             let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so leave the link to the snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
@@ -175,7 +178,7 @@ impl Replica {
     }
 
     /// Handles the answer of a member that lacks the batch of a proposal.
-    pub(super) fn missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
+    pub(super) fn missing_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
         let commit_index = self.proposal_commit_index();
         let leader = match &mut self.role {
             Role::Leader(leader) if leader.view == view => leader,
@@ -186,11 +189,19 @@ impl Replica {
         if !slot.is_some_and(|slot| slot.copies.grant(from, attempt, slot.resent)) {
             return turn.ignore(Ignored::Duplicate);
         }
-        let accept = Accept { view, index, batch: self.log.held(index).clone(), commit_index, coordinator: self.me };
+        let accept =
+            Accept { view, index, batch: self.log.accepted_batch(index).clone(), commit_index, coordinator: self.me };
         turn.send(NodeSet::only(from), accept.message());
     }
 
-    pub(super) fn accepted(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, digest: Digest) {
+    pub(super) fn accepted_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        digest: Digest,
+    ) {
         let leader = match &mut self.role {
             Role::Leader(leader) if leader.view == view => leader,
             _ => return self.delegated_accepted(turn, from, view, index, digest),
@@ -207,7 +218,7 @@ impl Replica {
             return;
         }
         slot.chosen = true;
-        if self.options.selects_members() && slot.is_first_try() {
+        if self.options.selects_members_by_latency() && slot.is_first_try() {
             let took = turn.now.since(slot.sent);
             leader.latency.chosen_within(took);
             if self.options.thrifty == Thrifty::Auto {
@@ -227,7 +238,7 @@ impl Replica {
         let Role::Leader(leader) = &mut self.role else { return };
         let (me, options) = (self.me, &self.options);
         let (retry_timeout, interval) = (leader.latency.retry_timeout(options), retry_interval(options));
-        let late = leader.window.waiting().filter(|(_, slot)| {
+        let late = leader.window.unchosen().filter(|(_, slot)| {
             let retry_timeout = if slot.targets.is_some() || slot.coordinator != me { retry_timeout } else { interval };
             is_late(turn.now, slot.sent, slot.resent, retry_timeout, options)
         });
@@ -242,14 +253,14 @@ impl Replica {
     /// Sends one of the leader's own proposals to every member that has not accepted it.
     fn resend(&mut self, turn: &mut Turn, index: Index) {
         let (me, others, commit_index) = (self.me, self.others(), self.proposal_commit_index());
-        let batch = self.log.held(index).clone();
+        let batch = self.log.accepted_batch(index).clone();
         let leader = self.role.leader_mut();
         let slot = leader.window.get_mut(index).expect("a late batch is in flight");
         assert!(batch.digest() == slot.digest, "a leader's own proposal stays in its log while it leads");
         if let Some(targets) = slot.targets.filter(|_| slot.resent == 0) {
             turn.note(Note::Widened { index });
             leader.latency.late_after(turn.now.since(slot.sent));
-            leader.adaptive_thrifty.was_late();
+            leader.adaptive_thrifty.record_late_batch();
             for late in targets.difference(slot.accepted).iter() {
                 leader.latency.suspect(late, turn.now, &self.options);
             }
@@ -257,20 +268,20 @@ impl Replica {
         (slot.sent, slot.resent) = (turn.now, slot.resent + 1);
         turn.note(Note::Retransmitted { index });
         let accept = Accept { view: leader.view, index, batch, commit_index, coordinator: me };
-        turn.send(others.difference(slot.accepted), accept.repetition(slot.resent));
+        turn.send(others.difference(slot.accepted), accept.retransmission(slot.resent));
     }
 
     /// Reassigns a proposal from the delegate `late` to another delegate, or to the leader itself.
     fn reassign(&mut self, turn: &mut Turn, index: Index, late: NodeId) {
         let commit_index = self.proposal_commit_index();
-        let batch = self.log.held(index).clone();
+        let batch = self.log.accepted_batch(index).clone();
         let leader = self.role.leader_mut();
         let slot = leader.window.at(index).expect("a late batch is in flight");
         leader.latency.late_after(turn.now.since(slot.sent));
         leader.latency.suspect(late, turn.now, &self.options);
         let (view, tried) = (leader.view, leader.window.mark_delegate_late(index, late, turn.now));
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
-        let next = if batch.is_large() { self.me } else { self.replacement(turn.now, tried) };
+        let next = if batch.is_large() { self.me } else { self.replacement_coordinator(turn.now, tried) };
         turn.note(Note::Reassigned { index, from: late, to: next });
         let leader = self.role.leader_mut();
         leader.window.get_mut(index).expect("a late batch is in flight").coordinator = next;
@@ -291,20 +302,20 @@ impl Replica {
 
     // ---- The acceptor.
 
-    pub(super) fn accept(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+    pub(super) fn accept_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
         let Accept { view, index, batch, commit_index, coordinator } = accept;
         if coordinator != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if self.admits(turn, from, view, index, commit_index) {
+        if self.admit_proposal(turn, from, view, index, commit_index) {
             self.store(turn, view, index, batch, coordinator);
             self.learn_from_accept(turn, view, index, commit_index);
         }
     }
 
-    pub(super) fn accept_digest(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
+    pub(super) fn accept_digest_received(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
         let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
-        if !self.admits(turn, from, view, index, commit_index) {
+        if !self.admit_proposal(turn, from, view, index, commit_index) {
             return;
         }
         match self.log.find(index, digest) {
@@ -320,7 +331,7 @@ impl Replica {
 
     /// Whether a proposal of `view`, sent by `from`, may be accepted now.
     #[inline]
-    pub(super) fn admits(
+    pub(super) fn admit_proposal(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -330,8 +341,8 @@ impl Replica {
     ) -> bool {
         // A delegate's message never makes a node promise a view that the node itself owns.
         let known = view == self.promised || view > self.promised && view.node != self.me;
-        if !known || !self.log.within_reach(index) || index <= self.log.base() || self.is_behind(turn) {
-            self.decline(turn, from, view, index, commit_index);
+        if !known || !self.log.is_within_gap_limit(index) || index <= self.log.base() || self.is_disk_behind(turn) {
+            self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }
         self.observe_view(turn, from, view);
@@ -340,13 +351,13 @@ impl Replica {
 
     /// Whether the disk is so far behind that no more batches may be accepted.
     #[inline]
-    fn is_behind(&self, turn: &Turn) -> bool {
-        self.withheld.is_full() || turn.journal.is_behind()
+    fn is_disk_behind(&self, turn: &Turn) -> bool {
+        self.withheld.is_full() || turn.journal.is_backlogged()
     }
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    fn decline(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
+    fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
         if view < self.promised {
             let promised = self.promised;
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
@@ -354,7 +365,7 @@ impl Replica {
         if view > self.promised && view.node == self.me {
             return turn.ignore(Ignored::Impostor);
         }
-        if !self.log.within_reach(index) {
+        if !self.log.is_within_gap_limit(index) {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             return turn.ignore(Ignored::OutOfRange);
@@ -370,7 +381,7 @@ impl Replica {
 
     /// Follows the leader of `view`, which is not below the promise.
     pub(super) fn follow_leader(&mut self, turn: &mut Turn, view: View) {
-        self.adopt(turn, view, Some(view.node));
+        self.adopt_view(turn, view, Some(view.node));
     }
 
     /// Joins `view`, which is not below the promise. Only messages from the leader itself count as a liveness signal;
@@ -387,14 +398,14 @@ impl Replica {
         let acceptance = match self.log.accept(view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
-            Err(diverged) if coordinator == self.me => return self.diverged(diverged),
+            Err(diverged) if coordinator == self.me => return self.stop_on_divergence(diverged),
             // A peer's proposal may contradict the log, because it is not a commit. A later view has overtaken its
             // sender, and this replica has fetched the batch that the later view committed.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
-        if acceptance.recorded {
+        if acceptance.needs_record {
             let log = &self.log;
-            turn.journal.append_with(|| Record::Accepted { view, index, batch: log.held(index).clone() });
+            turn.journal.append_with(|| Record::Accepted { view, index, batch: log.accepted_batch(index).clone() });
             if acceptance.repaired {
                 turn.note(Note::Repaired { index });
             }
@@ -407,7 +418,7 @@ impl Replica {
     }
 
     /// Two different batches are committed at one index: stop the node before the difference spreads.
-    pub(super) fn diverged(&mut self, Diverged(index): Diverged) {
-        self.fence(Fault::Divergence { index });
+    pub(super) fn stop_on_divergence(&mut self, Diverged(index): Diverged) {
+        self.stop_with_fault(Fault::Divergence { index });
     }
 }

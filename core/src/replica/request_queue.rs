@@ -15,7 +15,7 @@
 //! save bytes: sessions alone make a write take effect once.
 
 use super::{
-    admission::{Backlog, Queued, Request, Room, Waiter, refuse},
+    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse},
     batch_delay::BatchDelay,
     forwarding,
     turn::Turn,
@@ -31,10 +31,10 @@ use crate::{
 use alloc::collections::{VecDeque, vec_deque};
 
 /// The longest pause for a lagging learner, as a multiple of the send window's target delay.
-const PAUSE_MAX: u64 = 8;
+const PAUSE_FACTOR_MAX: u64 = 8;
 
 /// Tells whether a write has already been executed.
-pub type Executed<'a> = &'a dyn Fn(SessionId, Sequence) -> bool;
+pub type HasExecuted<'a> = &'a dyn Fn(SessionId, Sequence) -> bool;
 
 /// Requests in progress at this leader.
 #[derive(Clone, Debug)]
@@ -43,8 +43,8 @@ pub(super) struct RequestQueue {
     /// Kept to reuse its memory for every batch.
     builder: BatchBuilder,
     /// Batches proposed here and not executed yet.
-    waiting: VecDeque<ProposedBatch>,
-    /// Recipients of the results for the commands of `waiting`, in the same order.
+    proposed_batches: VecDeque<ProposedBatch>,
+    /// Recipients of the results for the commands of `proposed_batches`, in the same order.
     waiters: VecDeque<Waiter>,
     /// This leader's proposals are executed up to this index.
     executed: Index,
@@ -78,7 +78,7 @@ struct ProposedBatch {
     /// Number of commands in the batch.
     count: usize,
     /// When the batch's first command arrived.
-    begun: Time,
+    first_arrival: Time,
     proposed: Time,
     /// When the batch became durable on this disk.
     durable: Option<Time>,
@@ -87,13 +87,13 @@ struct ProposedBatch {
 impl ProposedBatch {
     /// A report of the time that the commands spent in each phase, for a batch that was slow.
     #[cold]
-    fn slow(&self, now: Time, batch: &Batch) -> Note {
+    fn slow_note(&self, now: Time, batch: &Batch) -> Note {
         let durable = self.durable.unwrap_or(self.proposed);
         Note::Slow {
             index: self.index,
             requests: self.count as u32,
-            caller: batch.calls().next().map(|(caller, _)| caller.to_caller()).unwrap_or_default(),
-            queue: self.proposed.since(self.begun),
+            caller: batch.commands_with_callers().next().map(|(caller, _)| caller.to_caller()).unwrap_or_default(),
+            queue: self.proposed.since(self.first_arrival),
             sync: durable.since(self.proposed),
             consensus: now.since(durable),
         }
@@ -101,12 +101,12 @@ impl ProposedBatch {
 }
 
 /// The inputs with which a leader cuts its next batch.
-pub(super) struct Cut<'a> {
+pub(super) struct BatchInputs<'a> {
     pub(super) index: Index,
     pub(super) stamp: Stamp,
-    pub(super) has_executed: Executed<'a>,
+    pub(super) has_executed: HasExecuted<'a>,
     /// Whether a learner is lagging: see [`Throttle`].
-    pub(super) has_learner: bool,
+    pub(super) has_lagging_learner: bool,
 }
 
 impl RequestQueue {
@@ -114,7 +114,7 @@ impl RequestQueue {
         Self {
             backlog: Backlog::new(options),
             builder: BatchBuilder::default(),
-            waiting: VecDeque::new(),
+            proposed_batches: VecDeque::new(),
             waiters: VecDeque::new(),
             executed: Index::ZERO,
             durable: Index::ZERO,
@@ -126,7 +126,7 @@ impl RequestQueue {
 
     /// Whether every proposed command has been executed here.
     pub(super) fn is_drained(&self) -> bool {
-        self.waiting.is_empty()
+        self.proposed_batches.is_empty()
     }
 
     /// The index up to which this leader's proposals are durable on its disk.
@@ -142,14 +142,14 @@ impl RequestQueue {
     #[inline]
     pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
         self.backlog.admit(turn, options, 0, request);
-        self.batch_delay.arrived(turn.now, self.in_flight());
+        self.batch_delay.record_arrival(turn.now, self.in_flight());
     }
 
     /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
     #[inline]
     pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
-        let old = match self.backlog.take_over(write, request) {
+        let old = match self.backlog.replace_with_retry(write, request) {
             Some(old) => old,
             None => self.take_over_proposal(turn, write, request.waiter),
         };
@@ -165,7 +165,7 @@ impl RequestQueue {
         let position = self.waiters.iter().position(|waiter| waiter.write() == Some(write));
         let position = position.expect("a write that is not queued any more is proposed");
         let mut at = position;
-        for ProposedBatch { index, digest, count, .. } in &self.waiting {
+        for ProposedBatch { index, digest, count, .. } in &self.proposed_batches {
             if at < *count {
                 forwarding::report_positions(turn, (*index, *digest), at as u32, [&waiter].into_iter());
                 break;
@@ -177,11 +177,11 @@ impl RequestQueue {
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
     /// Returns the batch, and its origin: the follower that forwarded it, if batches are separated by follower.
-    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &Cut) -> (Batch, Option<NodeId>) {
+    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first) = (turn.now, cut.index, waiters.len());
-        let (begun, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
+        let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
             if let Command::Request { session, sequence, payload, .. } = &mut command
                 && payload.len() >= LARGE_PAYLOAD_BYTES
@@ -189,10 +189,10 @@ impl RequestQueue {
             {
                 payload.clear();
             }
-            builder.push_call(caller.borrowed(), &command);
+            builder.push_with_caller(caller.borrowed(), &command);
             waiters.push_back(waiter);
         };
-        let mut room = Room::new(options.max_batch, options.max_batch_bytes);
+        let mut room = BatchCapacity::new(options.max_batch, options.max_batch_bytes);
         if !self.is_ordinary_next {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
@@ -201,23 +201,30 @@ impl RequestQueue {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
         self.is_ordinary_next = bytes == 0 && is_permitted && backlog.may_send_ordinary(now);
-        if cut.has_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_)) {
+        if cut.has_lagging_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_)) {
             self.throttle = Throttle::BusySince(now);
         }
         let batch = builder.finish(cut.stamp);
         let (digest, count) = (batch.digest(), batch.len());
         forwarding::report_positions(turn, (index, digest), 0, waiters.range(first..));
-        self.batch_delay.proposed();
+        self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));
-        self.waiting.push_back(ProposedBatch { index, digest, count, begun, proposed: now, durable: None });
+        self.proposed_batches.push_back(ProposedBatch {
+            index,
+            digest,
+            count,
+            first_arrival,
+            proposed: now,
+            durable: None,
+        });
         (batch, room.origin.flatten())
     }
 
     /// Records when the proposal at `index` became durable on this disk.
     #[inline]
     pub(super) fn note_durable(&mut self, index: Index, now: Time) {
-        if let Ok(at) = self.waiting.binary_search_by_key(&index, |batch| batch.index) {
-            self.waiting[at].durable.get_or_insert(now);
+        if let Ok(at) = self.proposed_batches.binary_search_by_key(&index, |batch| batch.index) {
+            self.proposed_batches[at].durable.get_or_insert(now);
         }
         self.durable = self.durable.max(index);
         self.acknowledge(now);
@@ -230,7 +237,7 @@ impl RequestQueue {
         if let Throttle::BusySince(since) = self.throttle
             && self.backlog.window().in_flight() == 0
         {
-            let longest = self.backlog.window().target().times(PAUSE_MAX);
+            let longest = self.backlog.window().target().times(PAUSE_FACTOR_MAX);
             self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(longest));
         }
     }
@@ -254,7 +261,7 @@ impl RequestQueue {
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
-        while let Some(ProposedBatch { count, .. }) = self.waiting.pop_front_if(|batch| batch.index <= index) {
+        while let Some(ProposedBatch { count, .. }) = self.proposed_batches.pop_front_if(|batch| batch.index <= index) {
             self.give_up(turn, count, leader);
         }
     }
@@ -286,26 +293,26 @@ impl RequestQueue {
     ) -> vec_deque::Drain<'_, Waiter> {
         self.executed = index;
         self.acknowledge(turn.now);
-        let Some(first) = self.waiting.pop_front_if(|first| first.index <= index) else {
+        let Some(first) = self.proposed_batches.pop_front_if(|first| first.index <= index) else {
             return self.waiters.drain(..0);
         };
-        assert!(first.index == index, "batches are applied in order, and so were they proposed");
-        self.batch_delay.executed(turn.now, turn.now.since(first.proposed));
+        assert!(first.index == index, "batches are applied in the order of their proposal");
+        self.batch_delay.record_execution(turn.now, turn.now.since(first.proposed));
         if first.digest != batch.digest() {
             self.give_up(turn, first.count, leader);
             return self.waiters.drain(..0);
         }
-        if options.is_slow(turn.now.since(first.begun)) {
-            turn.note(first.slow(turn.now, batch));
+        if options.is_slow(turn.now.since(first.first_arrival)) {
+            turn.note(first.slow_note(turn.now, batch));
         }
         self.waiters.range(..first.count).for_each(|waiter| self.backlog.finish(waiter));
         self.waiters.drain(..first.count)
     }
 
     /// When the next batch is ready to be proposed; `None` if it waits for an event other than a timer. A batch that is
-    /// not full waits while the leader is `gathering`, and then for the batching delay.
+    /// not full waits while `waits_for_sync` is true, and then for the batching delay.
     #[inline]
-    pub(super) fn ready_at(&self, options: &Options, now: Time, gathering: bool) -> Option<Time> {
+    pub(super) fn ready_at(&self, options: &Options, now: Time, waits_for_sync: bool) -> Option<Time> {
         let since = self.backlog.since()?;
         let permitted = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
@@ -315,6 +322,6 @@ impl RequestQueue {
             return Some(permitted);
         }
         let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
-        (!gathering).then(|| permitted.max(since + delay))
+        (!waits_for_sync).then(|| permitted.max(since + delay))
     }
 }

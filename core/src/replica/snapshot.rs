@@ -47,7 +47,7 @@ use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
 /// Maximum number of log entries removed in one step.
-const COMPACT_MAX: u64 = 4096;
+const COMPACT_ENTRIES_MAX: u64 = 4096;
 /// After this many retries without an answer, another member is asked.
 const STALLS_MAX: u32 = 2;
 
@@ -56,26 +56,26 @@ const STALLS_MAX: u32 = 2;
 pub(super) struct Snapshots {
     receiving: Option<Receiving>,
     /// Received blocks that the node has not loaded into the new state yet.
-    arrived: VecDeque<SnapshotEvent>,
+    pending_events: VecDeque<SnapshotEvent>,
     /// The snapshot was lost, and with it the state up to the base. Nothing can be executed until another one is
     /// installed.
-    lost: bool,
+    has_lost_state: bool,
     /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
     /// Blocks that peers have requested and that the disk is still reading.
-    sending: Vec<(NodeId, SnapshotSeal, u64)>,
+    pending_block_reads: Vec<(NodeId, SnapshotSeal, u64)>,
     /// When a peer last asked for a block.
     peer_served_at: Option<Time>,
     /// When a client last asked for a block.
     client_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
-    wanted: Index,
-    /// The value of `Log::grown` when the latest snapshot began.
-    begun: u64,
-    /// The value of `Log::grown` when the latest durable snapshot began.
-    grown: u64,
+    requested_index: Index,
+    /// The value of `Log::bytes_added` when the latest snapshot began.
+    bytes_added_at_latest: u64,
+    /// The value of `Log::bytes_added` when the latest durable snapshot began.
+    bytes_added_at_durable: u64,
     /// Everything up to this index is in a durable snapshot.
-    newest: Index,
+    durable_index: Index,
     /// The log is to be compacted up to this index.
     compact_to: Index,
 }
@@ -110,20 +110,20 @@ impl Replica {
 
     /// Whether the state up to the base was lost.
     pub fn has_lost_state(&self) -> bool {
-        self.snapshots.lost
+        self.snapshots.has_lost_state
     }
 
     /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace its state.
     pub(super) fn lacks_state(&self) -> bool {
-        self.has_lost_state() || self.receives_snapshot()
+        self.has_lost_state() || self.is_snapshot_arriving()
     }
 
     pub(super) fn lose_state(&mut self) {
-        self.snapshots.lost = true;
+        self.snapshots.has_lost_state = true;
     }
 
     /// Whether a snapshot with the missing entries is arriving, so that they need not be fetched.
-    pub(super) fn receives_snapshot(&self) -> bool {
+    pub(super) fn is_snapshot_arriving(&self) -> bool {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| receiving.stalls < STALLS_MAX)
     }
 
@@ -144,9 +144,9 @@ impl Replica {
                 turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
             }
         }
-        if self.snapshots.lost && !self.receives_snapshot() {
-            let last = self.snapshots.last_source.or(self.following);
-            self.snapshots.last_source = next_after(self.sources(), last);
+        if self.snapshots.has_lost_state && !self.is_snapshot_arriving() {
+            let last = self.snapshots.last_source.or(self.followed_leader);
+            self.snapshots.last_source = next_after(self.fetch_sources(), last);
             if let Some(peer) = self.snapshots.last_source {
                 turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.base() });
             }
@@ -161,7 +161,7 @@ impl Replica {
         }
         self.commits.note_commit_index(seal.index);
         self.commits.forget_fetch_from(from);
-        if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.keeps_snapshots() {
+        if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
         let overtaken = match &self.role {
@@ -188,7 +188,7 @@ impl Replica {
                 let (index, state_hash) = (seal.index, seal.state_hash);
                 turn.journal.draft_snapshot(index, state_hash, seal.block, turn.out);
                 self.begin_snapshot();
-                self.snapshots.arrived = VecDeque::from([SnapshotEvent::Begin]);
+                self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
                 let at = turn.now;
                 self.snapshots.receiving =
                     Some(Receiving { seal, from, next: 0, is_requested: false, requested_at: at, at, stalls: 0 });
@@ -201,11 +201,11 @@ impl Replica {
 
     /// Whether a snapshot is newer than the state here, or replaces the one that was lost.
     fn can_use(&self, seal: &SnapshotSeal) -> bool {
-        if self.snapshots.lost { seal.index >= self.log.base() } else { seal.index > self.log.commit_index() }
+        if self.snapshots.has_lost_state { seal.index >= self.log.base() } else { seal.index > self.log.commit_index() }
     }
 
     /// Handles a block of a snapshot.
-    pub(super) fn snapshot_chunk(
+    pub(super) fn snapshot_chunk_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -226,7 +226,7 @@ impl Replica {
         (receiving.at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
         receiving.next += 1;
         turn.journal.write_block(&data, turn.out);
-        self.snapshots.arrived.push_back(SnapshotEvent::Block(data));
+        self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
     }
 
     /// Requests the next block once the last one is durable. Aborts a transfer that is no longer needed.
@@ -250,17 +250,17 @@ impl Replica {
     }
 
     /// Whether a peer's snapshot is arriving.
-    pub fn is_receiving(&self) -> bool {
+    pub fn has_snapshot_transfer(&self) -> bool {
         self.snapshots.receiving.is_some()
     }
 
     /// The next event of the transfer that the node has not seen.
     pub fn take_snapshot_event(&mut self) -> Option<SnapshotEvent> {
-        self.snapshots.arrived.pop_front()
+        self.snapshots.pending_events.pop_front()
     }
 
     /// The received snapshot, if every block is durable, so that it can be sealed.
-    pub fn received(&self, turn: &Turn) -> Option<SnapshotSeal> {
+    pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotSeal> {
         let receiving = self.snapshots.receiving.as_ref()?;
         let is_complete = receiving.next == receiving.seal.blocks() && turn.journal.wants_block();
         is_complete.then_some(receiving.seal)
@@ -269,9 +269,9 @@ impl Replica {
     /// Aborts the transfer: the snapshot is damaged or no longer needed.
     pub fn abort_snapshot_transfer(&mut self, turn: &mut Turn) {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
-        self.snapshots.arrived.clear();
+        self.snapshots.pending_events.clear();
         turn.journal.abandon_snapshot(turn.out);
-        turn.note(Note::TransferGivenUp { index: receiving.seal.index });
+        turn.note(Note::TransferAborted { index: receiving.seal.index });
     }
 
     /// Installs a durable snapshot. The node's state is now that of `seal`, and `history` holds the configurations up
@@ -282,7 +282,7 @@ impl Replica {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let from = self.snapshots.receiving.take().map(|receiving| receiving.from);
-        self.snapshots.lost = false;
+        self.snapshots.has_lost_state = false;
         turn.note(Note::Installed { index, state_hash });
         if index > self.log.commit_index() {
             self.log.install(index, history);
@@ -290,7 +290,7 @@ impl Replica {
             self.log.restore_history(index, history);
         }
         self.clear_checkpoints();
-        let leader = self.following.filter(|leader| *leader != self.me);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_up_to(turn, index, leader);
         self.forwards.refuse_up_to(turn, index, leader);
         self.commits.note_commit_index(index);
@@ -313,7 +313,7 @@ impl Replica {
         self.links.record_lag(from, turn.now);
         self.commits.note_commit_index(above);
         if turn.journal.snapshot().is_none_or(|seal| seal.index < above) {
-            self.want_snapshot(above);
+            self.request_snapshot(above);
         }
         self.offer_snapshot(turn, from);
         if matches!(&self.role, Role::Leader(leader) if leader.is_stalled_up_to(above)) {
@@ -338,30 +338,30 @@ impl Replica {
             return self.offer_snapshot(turn, from);
         }
         self.snapshots.peer_served_at = Some(turn.now);
-        if self.snapshots.sending.iter().any(|(to, _, _)| *to == from) {
+        if self.snapshots.pending_block_reads.iter().any(|(to, _, _)| *to == from) {
             return turn.ignore(Ignored::Duplicate);
         }
         if turn.journal.read_block(next, turn.out) {
-            self.snapshots.sending.push((from, seal, next));
+            self.snapshots.pending_block_reads.push((from, seal, next));
         }
     }
 
     /// Sends a block that the disk has read to the peer that waits for it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
         let is_requested = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
-        let Some((to, _, _)) = self.snapshots.sending.extract_if(.., is_requested).next() else { return };
+        let Some((to, _, _)) = self.snapshots.pending_block_reads.extract_if(.., is_requested).next() else { return };
         if let BlockRead::Done(data) = read {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
         }
     }
 
     /// Records that a client needs a snapshot of at least this index.
-    pub fn want_snapshot(&mut self, above: Index) {
-        self.snapshots.wanted = self.snapshots.wanted.max(above);
+    pub fn request_snapshot(&mut self, above: Index) {
+        self.snapshots.requested_index = self.snapshots.requested_index.max(above);
     }
 
     /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
-    pub fn keep_snapshot(&mut self, now: Time) {
+    pub fn pin_snapshot(&mut self, now: Time) {
         self.snapshots.client_served_at = Some(now);
     }
 
@@ -372,30 +372,31 @@ impl Replica {
     pub fn snapshot_is_due(&self, turn: &Turn, applied: Index) -> bool {
         let journal = &turn.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |seal| (seal.index, seal.length));
-        journal.keeps_snapshots()
-            && !self.snapshots.lost
-            && journal.drafting().is_none()
+        journal.can_write_snapshots()
+            && !self.snapshots.has_lost_state
+            && journal.draft_index().is_none()
             && applied > newest
             && self.wants_snapshot(turn.now, newest, length, applied)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
     pub fn begin_snapshot(&mut self) {
-        self.snapshots.begun = self.log.grown();
+        self.snapshots.bytes_added_at_latest = self.log.bytes_added();
     }
 
     fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index) -> bool {
         let interval = self.options.snapshot_interval;
         // True if a multiple of the interval lies between the two indexes.
         let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0;
-        let (growth, grown) = (self.options.snapshot_growth, self.log.grown() - self.snapshots.grown);
+        let (growth, grown) =
+            (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
         let by_growth = growth > 0 && grown >= growth.max(length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
         // A backup does not postpone a snapshot that is due because the log is too long: a slow client must not
         // cause the log to fill up.
         let copying = self.is_recent(self.snapshots.client_served_at, now);
         let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
-        let by_need = newest < self.snapshots.wanted && self.snapshots.wanted <= applied;
+        let by_need = newest < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
     }
 
@@ -419,8 +420,8 @@ impl Replica {
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
     /// if there is room, so that a peer slightly behind can fetch batches instead of a whole state.
     pub fn compact_to(&mut self, index: Index) {
-        self.snapshots.grown = self.snapshots.begun;
-        let before = core::mem::replace(&mut self.snapshots.newest, index);
+        self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
+        let before = core::mem::replace(&mut self.snapshots.durable_index, index);
         let to = if self.is_log_filled(2) { index } else { before };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
@@ -433,7 +434,7 @@ impl Replica {
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self) {
         if self.wants_compaction() {
-            self.log.compact(self.snapshots.compact_to, COMPACT_MAX);
+            self.log.compact(self.snapshots.compact_to, COMPACT_ENTRIES_MAX);
         }
     }
 }

@@ -50,7 +50,7 @@ impl Replica {
     /// over.
     pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let Some(to) = self.successors(turn.now).next().filter(|_| leader.opened) else { return false };
+        let Some(to) = self.successors(turn.now).next().filter(|_| leader.is_window_open) else { return false };
         self.hand_over(turn, to, None);
         true
     }
@@ -87,7 +87,7 @@ impl Replica {
     /// The members that could lead at once, the fastest first.
     fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let eligible = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-        self.by_latency(now).map(|(_, node)| node).filter(eligible)
+        self.peers_by_latency(now).map(|(_, node)| node).filter(eligible)
     }
 
     fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
@@ -96,23 +96,23 @@ impl Replica {
         if let Some(next) = leader.successor {
             return refuse(format!("a transfer to {next} is under way"));
         }
-        if !leader.opened {
+        if !leader.is_window_open {
             return refuse("the leader has only just been elected".to_string());
         }
-        if self.boundary().is_some() {
+        if self.epoch_boundary().is_some() {
             return refuse("the configuration is changing".to_string());
         }
         let mut eligible = self.successors(turn.now);
-        let answers = |to| self.by_latency(turn.now).any(|(_, node)| node == to);
+        let answers = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
         match to {
             Some(to) if to == self.me => refuse(format!("{to} leads already")),
             Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
-            Some(to) if !answers(to) => refuse(format!("{to} does not answer the leader")),
+            Some(to) if !answers(to) => refuse(format!("{to} does not respond to the leader")),
             Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
             Some(to) => Ok(to),
             None => eligible
                 .next()
-                .map_or_else(|| refuse("no other member answers the leader and has a state".to_string()), Ok),
+                .map_or_else(|| refuse("every other member is unresponsive or waits for a snapshot".to_string()), Ok),
         }
     }
 
@@ -129,7 +129,7 @@ impl Replica {
         if !self.proceed_with_transfer(turn) {
             return;
         }
-        let following = self.following.filter(|leader| *leader != self.me);
+        let following = self.followed_leader.filter(|leader| *leader != self.me);
         let result = match &mut self.role {
             Role::Leader(leader) if leader.view == view => {
                 leader.successor = None;
@@ -177,27 +177,27 @@ impl Replica {
             }
             turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
         }
-        let succeeded = self.promised > view && self.following.is_some_and(|leader| leader != self.me);
+        let succeeded = self.promised > view && self.followed_leader.is_some_and(|leader| leader != self.me);
         succeeded || turn.now >= until
     }
 
-    pub(super) fn transferred(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(super) fn transfer_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.role, Role::Follower) && !self.disk_stalls(turn) && self.may_campaign();
+        let eligible = matches!(self.role, Role::Follower) && !self.is_disk_stalled(turn) && self.may_campaign();
         if view != self.promised || !eligible {
             return turn.ignore(Ignored::OldView);
         }
         self.grants.release(from);
-        if turn.now < self.bound_until(self.me) {
+        if turn.now < self.promise_blocked_until(self.me) {
             return turn.ignore(Ignored::Leased);
         }
-        self.following = None;
+        self.followed_leader = None;
         self.campaign(turn, View { round: self.highest_round + 1, node: self.me });
     }
 
-    pub(super) fn released(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(super) fn release_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }

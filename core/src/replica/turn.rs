@@ -85,11 +85,11 @@ pub const WITHHELD_MAX: usize = 1 << 16;
 
 /// Effects that wait for the disk, in the order in which they were caused.
 #[derive(Clone, Debug, Default)]
-pub struct Withheld {
+pub struct WithheldEffects {
     queue: VecDeque<(Ticket, Effect)>,
 }
 
-impl Withheld {
+impl WithheldEffects {
     /// Holds an effect back until everything handed to the journal so far is durable.
     #[inline(always)]
     pub fn push(&mut self, journal: &Journal, effect: impl FnOnce() -> Effect) {
@@ -100,7 +100,7 @@ impl Withheld {
     /// Removes and returns the oldest effect, if its records are durable.
     pub fn pop(&mut self, journal: &Journal) -> Option<Effect> {
         let (ticket, _) = self.queue.front()?;
-        journal.covers(*ticket).then(|| self.queue.pop_front().expect("just seen").1)
+        journal.covers(*ticket).then(|| self.queue.pop_front().expect("the queue is not empty").1)
     }
 
     /// Whether an acceptance at or below `index` waits for the disk.

@@ -2,7 +2,7 @@
 //! promise elsewhere (`Reject`).
 //!
 //! # Why it is safe
-//! Each view names the node that owns it. A node opens only views above everything it has promised, and the promise of
+//! Each view belongs to one node. A node opens only views above everything it has promised, and the promise of
 //! its own view is durable before `Prepare` leaves. So no view is led twice, not even after a crash. A promise binds in
 //! memory at once: from then on `Accept`s of lower views are refused. `Promise` is sent only when the promise and every
 //! acceptance journalled before it are durable (H4), so a concurrent `Accept` is either in the answer or refused.
@@ -51,7 +51,7 @@
 
 use super::{
     Replica, Role,
-    choice::{Answer, Decision, decide, tail_is_clear},
+    choice::{Answer, Decision, decide, rules_out_later_entries},
     jitter,
     leader::Leader,
     log::GAP_MAX,
@@ -81,7 +81,7 @@ pub(super) const CHUNK_ENTRIES: usize = 128;
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// The timeout of a candidacy doubles up to this many times.
-const BACKOFF_MAX: u32 = 3;
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 /// A follower ignores a client's suggestion until its leader has been silent for this many heartbeats.
 const MISSED_HEARTBEATS: u64 = 3;
@@ -108,12 +108,12 @@ pub(super) struct LeaderProgress {
     /// this is the time of the last heartbeat.
     since: Time,
     /// Whether this follower has stopped renewing the leader's lease.
-    is_given_up: bool,
+    has_stopped_renewing: bool,
 }
 
 impl LeaderProgress {
     pub(super) fn new(now: Time) -> Self {
-        Self { next: (View::ZERO, Index::ZERO), since: now, is_given_up: false }
+        Self { next: (View::ZERO, Index::ZERO), since: now, has_stopped_renewing: false }
     }
 }
 
@@ -122,11 +122,11 @@ impl LeaderProgress {
 pub(super) struct Candidate {
     pub(super) view: View,
     /// Whether the view is durable here. `Prepare` is sent only then.
-    durable: bool,
+    is_durable: bool,
     /// First index that `Prepare` asks about.
     from: Index,
     /// Everything up to here was known to be chosen before `Prepare` was sent.
-    known: Index,
+    known_chosen: Index,
     answers: BTreeMap<NodeId, Answer>,
     pub(super) omitted: Omitted,
     since: Time,
@@ -148,12 +148,12 @@ impl Replica {
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
             self.become_follower(turn, StepDown::TimedOut);
-            self.timeouts = (self.timeouts + 1).min(BACKOFF_MAX);
+            self.candidacy_timeouts = (self.candidacy_timeouts + 1).min(BACKOFF_DOUBLINGS_MAX);
         }
         self.reset_election_timer(turn);
         // Clients must not be referred to a leader that has gone silent.
-        self.following = None;
-        let bound = self.bound_until(self.me);
+        self.followed_leader = None;
+        let bound = self.promise_blocked_until(self.me);
         if turn.now < bound {
             // The leader may still rely on a lease that this node granted, so this node cannot promise a view of its
             // own. All followers' grants end at about the same time, so jitter keeps them from campaigning all at once.
@@ -166,14 +166,14 @@ impl Replica {
         }
         // With a stalled disk this node could not make its view durable. Without its state it could not execute
         // anything.
-        if !self.disk_stalls(turn) && self.may_campaign() {
+        if !self.is_disk_stalled(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
     }
 
     /// The link to `peer` broke. If `peer` is the leader, its process may have ended.
     pub(super) fn link_lost(&mut self, turn: &mut Turn, peer: NodeId) {
-        if matches!(self.role, Role::Follower) && self.following == Some(peer) && self.disconnected_at.is_none() {
+        if matches!(self.role, Role::Follower) && self.followed_leader == Some(peer) && self.disconnected_at.is_none() {
             self.disconnected_at = Some(turn.now);
             let due = turn.now + self.reconnect_timeout() + jitter(turn.rng, self.options.heartbeat);
             self.timers[Timer::Election] = self.timers[Timer::Election].min(due);
@@ -188,15 +188,15 @@ impl Replica {
 
     /// A client suggests an election because its requests fail.
     pub fn election_suggested(&mut self, turn: &mut Turn) {
-        let timeout = match self.following {
+        let timeout = match self.followed_leader {
             Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
             None => self.options.election_timeout,
         };
         let heeded = self.is_running()
             && matches!(self.role, Role::Follower)
             && turn.now.since(self.election_reset_at) >= timeout
-            && turn.now >= self.bound_until(self.me)
-            && !self.disk_stalls(turn)
+            && turn.now >= self.promise_blocked_until(self.me)
+            && !self.is_disk_stalled(turn)
             && self.may_campaign();
         turn.note(Note::Suggested { heeded });
         if heeded {
@@ -217,15 +217,16 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if self.following == Some(from) {
+        if self.followed_leader == Some(from) {
             // The sender no longer leads, so its bulk data no longer counts as contact.
-            self.trusted_until = Time::ZERO;
+            self.bulk_contact_until = Time::ZERO;
         }
-        let missing_leader = self.misses_leader(turn.now) && turn.now >= self.bound_until(from);
+        let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
         let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
         turn.send(NodeSet::only(from), reply);
-        let bound = turn.now < self.bound_until(from);
-        self.progress.is_given_up |= bound && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
+        let bound = turn.now < self.promise_blocked_until(from);
+        self.progress.has_stopped_renewing |=
+            bound && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
     }
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
@@ -234,10 +235,10 @@ impl Replica {
         let next = (self.promised, self.log.commit_index().next());
         let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
         // A member whose own disk stalls could not support another leader.
-        if next != self.progress.next || !is_uncommitted || self.disk_stalls(turn) {
-            self.progress = LeaderProgress { next, since: turn.now, is_given_up: false };
+        if next != self.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
+            self.progress = LeaderProgress { next, since: turn.now, has_stopped_renewing: false };
         }
-        self.progress.is_given_up
+        self.progress.has_stopped_renewing
     }
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
@@ -288,8 +289,8 @@ impl Replica {
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
                 let is_disconnected = self.disconnected_at.is_some_and(|at| now.since(at) >= self.reconnect_timeout());
-                let is_silent = now.since(self.contact) >= self.options.election_timeout;
-                self.following.is_none() || is_disconnected || is_silent || self.is_leader_stalled(now)
+                let is_silent = now.since(self.last_contact) >= self.options.election_timeout;
+                self.followed_leader.is_none() || is_disconnected || is_silent || self.is_leader_stalled(now)
             }
         }
     }
@@ -299,14 +300,25 @@ impl Replica {
     /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
     pub(super) fn campaign(&mut self, turn: &mut Turn, view: View) {
         assert!(view > self.promised, "a view is opened once, above every promise");
-        assert!(turn.now >= self.bound_until(self.me), "no candidacy begins while another leader may hold a lease");
+        assert!(
+            turn.now >= self.promise_blocked_until(self.me),
+            "no candidacy begins while another leader may hold a lease"
+        );
         let from = self.log.commit_index().next();
-        self.bind(turn, view);
+        self.promise_view(turn, view);
         self.reads.confirm_again();
         self.index_requests.confirm_again();
-        let known = self.commits.known_commit_index(&self.log);
+        let known_chosen = self.commits.known_commit_index(&self.log);
         let (answers, omitted) = (BTreeMap::new(), Omitted::default());
-        self.become_candidate(Candidate { view, durable: false, from, known, answers, omitted, since: turn.now });
+        self.become_candidate(Candidate {
+            view,
+            is_durable: false,
+            from,
+            known_chosen,
+            answers,
+            omitted,
+            since: turn.now,
+        });
         self.extend_candidacy(turn);
         self.withheld.push(turn.journal, || Effect::Candidacy { view });
     }
@@ -315,7 +327,7 @@ impl Replica {
     /// finish no matter how slow links and disks are.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
-        let more = self.options.election_timeout.times((1 << self.timeouts) - 1);
+        let more = self.options.election_timeout.times((1 << self.candidacy_timeouts) - 1);
         self.timers[Timer::Election] = self.timers[Timer::Election] + more;
     }
 
@@ -324,7 +336,7 @@ impl Replica {
         if candidate.view != view {
             return;
         }
-        candidate.durable = true;
+        candidate.is_durable = true;
         let from = candidate.from;
         turn.note(Note::Candidate { view });
         turn.send(self.others(), PeerMessage::Prepare { view, from });
@@ -334,7 +346,7 @@ impl Replica {
     /// Retransmits `Prepare` to peers whose answer is not complete.
     pub(super) fn retry_promises(&mut self, turn: &mut Turn) {
         let Role::Candidate(candidate) = &self.role else { return };
-        if !candidate.durable {
+        if !candidate.is_durable {
             return;
         }
         for peer in self.others().iter() {
@@ -352,7 +364,7 @@ impl Replica {
         let Role::Candidate(candidate) = &mut self.role else {
             return turn.ignore(Ignored::Unasked);
         };
-        if candidate.view != promise.view || !candidate.durable {
+        if candidate.view != promise.view || !candidate.is_durable {
             return turn.ignore(Ignored::Unasked);
         }
         if promise.end > reach {
@@ -389,10 +401,10 @@ impl Replica {
     /// Becomes the leader if the answers so far decide every index.
     pub(super) fn conclude_promises(&mut self, turn: &mut Turn) {
         let Role::Candidate(candidate) = &self.role else { return };
-        if !candidate.durable {
+        if !candidate.is_durable {
             return;
         }
-        let (view, known) = (candidate.view, candidate.known);
+        let (view, known_chosen) = (candidate.view, candidate.known_chosen);
         let mut answers = candidate.answers.clone();
         answers.insert(self.me, self.answer_from(self.log.commit_index().next()));
         let complete: NodeSet = answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect();
@@ -404,7 +416,7 @@ impl Replica {
             if !quorums.has_phase1_quorum(complete) {
                 return;
             }
-            match decide(index, quorums, known, &answers, self.fetched.get(&index)) {
+            match decide(index, quorums, known_chosen, &answers, self.fetched_batches.get(&index)) {
                 Decision::Wait => return,
                 Decision::Install(node) => {
                     self.commits.note_chosen(answers[&node].compacted_below);
@@ -418,8 +430,8 @@ impl Replica {
         if !wanted.is_empty() {
             return self.fetch_omitted(turn, wanted);
         }
-        if quorums.has_phase1_quorum(complete) && tail_is_clear(quorums, &answers) {
-            self.lead(turn, view, plan);
+        if quorums.has_phase1_quorum(complete) && rules_out_later_entries(quorums, &answers) {
+            self.start_leading(turn, view, plan);
         }
     }
 
@@ -432,30 +444,30 @@ impl Replica {
             end,
             compacted_below: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
-            loss: self.incomplete.is_some(),
+            loss: self.incomplete_log.is_some(),
             entries: entries.collect(),
             complete: true,
         }
     }
 
     /// Proposes the recovered range again in the new view. New requests are proposed once all of it is committed.
-    fn lead(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>) {
+    fn start_leading(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>) {
         let leader = Leader::new(view, self.log.commit_index().next(), plan, turn.now);
-        let recovered = leader.recovered;
+        let recovered = leader.recovered_until;
         self.become_leader(leader);
         turn.note(Note::Leading { view, recovered });
-        self.recover(turn);
+        self.propose_recovered_range(turn);
         self.heartbeat_due(turn);
     }
 
     /// Proposes more of the recovered range, within the window. So a leader that proposes index j knows everything up
     /// to j - W, where W is the window size. With implicit commit, an `Accept` of j even implies that all those indexes
     /// are committed (H9).
-    pub(super) fn recover(&mut self, turn: &mut Turn) {
+    pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         // Takes the plan out, so that a nested call of this function does nothing.
-        let mut plan = mem::take(&mut leader.plan);
-        while self.has_room()
+        let mut plan = mem::take(&mut leader.recovery_plan);
+        while self.window_has_room()
             && let Some(next) = plan.pop_front()
         {
             match next {
@@ -466,17 +478,17 @@ impl Replica {
                 }
                 (index, Decision::Propose(batch)) => self.propose_recovered(turn, index, batch),
                 (_, Decision::Wait | Decision::Install(_) | Decision::Fetch(..)) => {
-                    unreachable!("a plan has no open index")
+                    unreachable!("every index of a plan is decided")
                 }
             }
         }
         let leader = self.role.leader_mut();
-        leader.plan = plan;
+        leader.recovery_plan = plan;
     }
 
     // ---- Phase 1, the acceptor.
 
-    pub(super) fn prepare(&mut self, turn: &mut Turn, from: NodeId, view: View, first: Index) {
+    pub(super) fn prepare_received(&mut self, turn: &mut Turn, from: NodeId, view: View, first: Index) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
@@ -487,7 +499,7 @@ impl Replica {
             let promised = self.promised;
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if view > self.promised && turn.now < self.bound_until(from) {
+        if view > self.promised && turn.now < self.promise_blocked_until(from) {
             return turn.ignore(Ignored::Leased);
         }
         if let Role::Leader(leader) = &self.role
@@ -498,7 +510,7 @@ impl Replica {
             // promise would depose a healthy leader.
             return self.higher_promise_seen(turn, view);
         }
-        self.adopt(turn, view, None);
+        self.adopt_view(turn, view, None);
         if self.withheld.is_full() {
             return turn.ignore(Ignored::NotRunning);
         }
@@ -533,12 +545,12 @@ impl Replica {
             end,
             compacted_below: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
-            loss: self.incomplete.is_some(),
+            loss: self.incomplete_log.is_some(),
             entries,
         }
     }
 
-    pub(super) fn rejected(&mut self, turn: &mut Turn, view: View, promised: View) {
+    pub(super) fn reject_received(&mut self, turn: &mut Turn, view: View, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         if view != self.promised || promised <= view {
             return turn.ignore(Ignored::OldView);
@@ -561,13 +573,13 @@ impl Replica {
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
-        let renewed_recently = self.renewed.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        let renewed_recently = self.renewed_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
         // With a stalled disk the leader cannot make a new view durable, and would only lose the current one.
-        if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.disk_stalls(turn) || !self.participates()
+        if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.is_disk_stalled(turn) || !self.may_vote()
         {
             return turn.ignore(Ignored::Duplicate);
         }
-        self.renewed = Some(turn.now);
+        self.renewed_at = Some(turn.now);
         turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
         self.abort_requested_transfer(turn);
         let view = View { round: self.highest_round + 1, node: self.me };
@@ -580,7 +592,7 @@ impl Replica {
         let entry = self.log.at(index);
         let (was_unknown, certain) = (entry.unknown.is_some(), entry.certain);
         match self.log.learn(index, batch) {
-            Err(diverged) => self.diverged(diverged),
+            Err(diverged) => self.stop_on_divergence(diverged),
             Ok((false, _)) => {}
             Ok((true, new_batch)) => {
                 if new_batch || was_unknown || !certain {

@@ -18,22 +18,22 @@ pub struct Slot {
     /// The replica that runs phase 2 now: the leader itself or a delegate.
     pub coordinator: NodeId,
     /// Delegates that took too long.
-    pub tried: NodeSet,
+    pub late_delegates: NodeSet,
     /// The members that the leader asked first; `None` if it asked all.
     pub targets: Option<NodeSet>,
     /// When the proposal was last sent.
     pub sent: Time,
     /// How many times the leader has retransmitted the proposal.
     pub resent: u32,
-    pub copies: Copies,
+    pub copies: ResentCopies,
 }
 
 /// The members that were sent a large batch after answering `Missing`. Each is stored with the number of
 /// retransmissions that had happened when its copy was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Copies(Vec<(NodeId, u32)>);
+pub struct ResentCopies(Vec<(NodeId, u32)>);
 
-impl Copies {
+impl ResentCopies {
     /// Whether to send the batch to `peer`, which answered retransmission number `attempt` with `Missing`. The batch is
     /// not sent if that retransmission was sent before the last copy, which may still arrive. `resent` is the number of
     /// retransmissions so far.
@@ -50,7 +50,7 @@ impl Copies {
 impl Slot {
     /// Whether the proposal was sent only once, to the members asked first.
     pub fn is_first_try(&self) -> bool {
-        self.resent == 0 && self.tried == NodeSet::EMPTY
+        self.resent == 0 && self.late_delegates == NodeSet::EMPTY
     }
 }
 
@@ -84,17 +84,17 @@ impl Window {
             accepted: NodeSet::EMPTY,
             chosen: false,
             coordinator,
-            tried: NodeSet::EMPTY,
+            late_delegates: NodeSet::EMPTY,
             targets,
             sent: now,
             resent: 0,
-            copies: Copies::default(),
+            copies: ResentCopies::default(),
         });
     }
 
     /// Marks the proposal at `index` as chosen.
     pub fn choose(&mut self, index: Index) {
-        self.get_mut(index).expect("only what is in flight is chosen").chosen = true;
+        self.get_mut(index).expect("a chosen proposal is in the window").chosen = true;
     }
 
     /// Removes everything up to the commit index.
@@ -116,12 +116,12 @@ impl Window {
     /// Records that `delegate` took too long at `index`. Returns all delegates that took too long there.
     pub fn mark_delegate_late(&mut self, index: Index, delegate: NodeId, now: Time) -> NodeSet {
         let slot = self.get_mut(index).expect("a late batch is in flight");
-        (slot.tried, slot.sent) = (slot.tried.with(delegate), now);
-        slot.tried
+        (slot.late_delegates, slot.sent) = (slot.late_delegates.with(delegate), now);
+        slot.late_delegates
     }
 
     /// Proposals that are not chosen yet, with their indexes.
-    pub fn waiting(&self) -> impl Iterator<Item = (Index, &Slot)> {
+    pub fn unchosen(&self) -> impl Iterator<Item = (Index, &Slot)> {
         let base = self.base;
         self.slots
             .iter()

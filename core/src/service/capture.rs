@@ -10,13 +10,14 @@ use core::ops::Bound;
 
 /// A capture in progress.
 ///
-/// - `before` has only keys beyond `done`, each with its value at the start of the capture, or `None` if it was absent.
-/// - The entries still to return are those of the live map beyond `done`, overridden by `before`.
+/// - `originals` has only keys after `last_returned`, each with its value at the start of the capture, or `None`
+///   if it was absent.
+/// - The entries still to return are those of the live map after `last_returned`, overridden by `originals`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Capture<K, V> {
     /// The last key returned.
-    done: Option<K>,
-    before: BTreeMap<K, Option<V>>,
+    last_returned: Option<K>,
+    originals: BTreeMap<K, Option<V>>,
 }
 
 /// The result of one step of a capture or snapshot.
@@ -33,14 +34,16 @@ pub enum Captured {
 impl<K: Ord + Clone, V> Capture<K, V> {
     /// Starts a capture of a map as it is now.
     pub fn begin() -> Self {
-        Self { done: None, before: BTreeMap::new() }
+        Self { last_returned: None, originals: BTreeMap::new() }
     }
 
     /// Must be called before `key` is inserted, changed or removed. `value` returns its current value, and is called at
     /// most once for each key.
     pub fn keep(&mut self, key: &K, value: impl FnOnce() -> Option<V>) {
-        if self.done.as_ref().is_none_or(|done| key > done) && !self.before.contains_key(key) {
-            self.before.insert(key.clone(), value());
+        if self.last_returned.as_ref().is_none_or(|last_returned| key > last_returned)
+            && !self.originals.contains_key(key)
+        {
+            self.originals.insert(key.clone(), value());
         }
     }
 
@@ -54,20 +57,20 @@ impl<K: Ord + Clone, V> Capture<K, V> {
         K: 'm,
         V: 'm,
     {
-        let live = first_after(self.done.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
-        let (key, value) = match (live, self.before.first_key_value()) {
+        let live = first_after(self.last_returned.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
+        let (key, value) = match (live, self.originals.first_key_value()) {
             (None, None) => return Captured::End,
             (Some((key, value)), kept) if kept.is_none_or(|(kept, _)| key < kept) => {
                 take(key, value);
-                self.done = Some(key.clone());
+                self.last_returned = Some(key.clone());
                 return Captured::Taken;
             }
-            _ => self.before.pop_first().expect("seen above"),
+            _ => self.originals.pop_first().expect("seen above"),
         };
         if let Some(value) = &value {
             take(&key, value);
         }
-        self.done = Some(key);
+        self.last_returned = Some(key);
         if value.is_some() { Captured::Taken } else { Captured::Skipped }
     }
 }

@@ -38,17 +38,17 @@ use alloc::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of requests announced to [`Service::anticipate`] at once. That is about as many memory accesses as a
+/// Maximum number of requests passed to [`Service::prefetch`] at once. That is about as many memory accesses as a
 /// processor can run in parallel.
-pub const ANTICIPATED_MAX: usize = 32;
+pub const PREFETCH_MAX: usize = 32;
 
-/// The maximum size in bytes of a reply's brief form (see [`Service::abridge`]). A session stores a reply of this size
-/// without an allocation.
-pub const BRIEF_MAX: usize = 38;
+/// The maximum size in bytes of a reply's brief form (see [`Service::write_brief_reply`]). A session stores a reply
+/// of this size without an allocation.
+pub const BRIEF_REPLY_MAX: usize = 38;
 
 /// The position, time and caller of a request's execution. They are the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Applied<'a> {
+pub struct ApplyContext<'a> {
     /// The index of the request's batch.
     pub index: Index,
     /// The request's position in the batch.
@@ -141,7 +141,7 @@ pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
 /// belong in [`Service::check`], which only the proposing node calls.
 pub trait Service {
     /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
-    fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>);
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
 
     /// Passes the settings that all members share. Called before any other method, and again between two batches when
     /// the settings change.
@@ -153,7 +153,7 @@ pub trait Service {
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
     /// `at.position` is 0, and `at.caller` is anonymous.
-    fn advance(&mut self, _at: &Applied) {}
+    fn advance(&mut self, _at: &ApplyContext) {}
 
     /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty batches
     /// until log time reaches it.
@@ -161,18 +161,18 @@ pub trait Service {
         None
     }
 
-    /// Announces the next requests, at most [`ANTICIPATED_MAX`]. A service may prefetch the memory they need, because
+    /// Announces the next requests, at most [`PREFETCH_MAX`]. A service may prefetch the memory they need, because
     /// most of the cost of a small change is waiting for memory. This call must have no other effect.
-    fn anticipate<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
+    fn prefetch<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
     where
         Self: Sized,
     {
     }
 
     /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`BRIEF_MAX`] bytes, which is then the reply to every retry of the request. The brief form must
-    /// be accurate, and should include whatever the client cannot obtain by a later read.
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>);
+    /// form of at most [`BRIEF_REPLY_MAX`] bytes, which is then the reply to every retry of the request. The brief
+    /// form must be accurate, and should include whatever the client cannot obtain by a later read.
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>);
 
     /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
     fn query(&self, request: &[u8], reply: &mut Vec<u8>);
@@ -281,13 +281,13 @@ pub trait Service {
 
 /// The service without state. It accepts every request, and its replies are empty. For tests of the protocol alone.
 impl Service for () {
-    fn apply(&mut self, _at: &Applied, _request: &[u8], _reply: &mut Vec<u8>) {}
+    fn apply(&mut self, _at: &ApplyContext, _request: &[u8], _reply: &mut Vec<u8>) {}
 
     fn revision(&self) -> Revision {
         Revision(0)
     }
 
-    fn abridge(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
+    fn write_brief_reply(&self, _reply: &[u8], _brief: &mut Vec<u8>) {}
 
     fn query(&self, _request: &[u8], _reply: &mut Vec<u8>) {}
 

@@ -11,12 +11,12 @@ pub const RESTORE_GAP: u64 = 1 << 32;
 
 /// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
 /// revisions or ids below 2^53, the limit for exact integers in JSON parsers.
-const PLAUSIBLE: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
+const PLAUSIBLE_MICROS: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
 /// The number at which revisions and ids start, derived from the clock. `None` if the clock is implausible, or is
 /// behind `highest`, the highest revision or id in the backup.
 pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
-    Some(unix_ns / 1000).filter(|micros| PLAUSIBLE.contains(micros) && *micros > highest)
+    Some(unix_ns / 1000).filter(|micros| PLAUSIBLE_MICROS.contains(micros) && *micros > highest)
 }
 
 /// The number at which the revisions and ids of a restored cluster start. It is always above `highest`, so a wrong

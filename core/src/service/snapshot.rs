@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of keys visited in one step. Keys created after the snapshot started are skipped, which also takes
 /// time.
-const STEPS_MAX: usize = 1024;
+const KEYS_PER_STEP_MAX: usize = 1024;
 /// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest are a key with its value, and the reply of a session.
@@ -40,31 +40,36 @@ pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
 struct Head {
     index: Index,
     log_time: Time,
-    counting: StampFilter,
+    stamp_filter: StampFilter,
     /// The configurations, each with the first index that it governs.
     configurations: Vec<(Index, ConfigurationDraft)>,
 }
 
 impl Head {
-    /// Encodes the head. Once a configuration change has been committed, the head is followed by the [`Details`] of
-    /// each configuration.
+    /// Encodes the head. Once a configuration change has been committed, the head is followed by the
+    /// [`ConfigurationDetails`] of each configuration.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
-        let (index, log_time, counting) = (machine.applied(), machine.log_time(), machine.counting());
+        let (index, log_time, stamp_filter) = (machine.applied(), machine.log_time(), machine.counting());
         let split = |(first, Change { epoch, level, draft, disks, addresses })| {
             ((first, draft), (epoch, level, disks, addresses))
         };
-        let (configurations, details): (Vec<_>, Vec<Details>) = history.parts().into_iter().map(split).unzip();
-        let head = Self { index, log_time, counting, configurations };
+        let (configurations, details): (Vec<_>, Vec<ConfigurationDetails>) =
+            history.parts().into_iter().map(split).unzip();
+        let head = Self { index, log_time, stamp_filter, configurations };
         let part = postcard::to_allocvec(&head).expect("plain values encode");
-        if details == [GENESIS] { part } else { postcard::to_extend(&details, part).expect("plain values encode") }
+        if details == [GENESIS_DETAILS] {
+            part
+        } else {
+            postcard::to_extend(&details, part).expect("plain values encode")
+        }
     }
 
     /// Reads a head, and its configurations.
     fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), SnapshotError> {
         let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| SnapshotError)?;
         let configurations = core::mem::take(&mut head.configurations);
-        let (details, rest): (Vec<Details>, _) = match rest {
-            [] => (Vec::from([GENESIS]), rest),
+        let (details, rest): (Vec<ConfigurationDetails>, _) = match rest {
+            [] => (Vec::from([GENESIS_DETAILS]), rest),
             _ => postcard::take_from_bytes(rest).map_err(|_| SnapshotError)?,
         };
         let is_in_range = [head.index.0, head.log_time.0].iter().all(|count| *count <= SNAPSHOT_COUNTER_MAX)
@@ -81,8 +86,8 @@ impl Head {
 }
 
 /// The epoch of a configuration, its level, the disks that vote under it, and their addresses.
-type Details = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
-const GENESIS: Details = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new());
+type ConfigurationDetails = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
+const GENESIS_DETAILS: ConfigurationDetails = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new());
 
 /// Produces the snapshot of a [`Machine`]. The machine itself remembers which keys are already in the snapshot, so each
 /// call must pass the same machine.
@@ -92,7 +97,8 @@ pub struct Snapshotter {
     state_hash: u64,
     /// Encoded bytes that have not been returned yet.
     stream: Vec<u8>,
-    ended: bool,
+    /// Whether the last part has been encoded.
+    has_ended: bool,
 }
 
 /// The error for a snapshot that no replica can have produced.
@@ -110,7 +116,7 @@ impl Snapshotter {
             part.extend_from_slice(&head);
             Captured::Taken
         });
-        Self { index, state_hash: machine.state_hash(), stream, ended: false }
+        Self { index, state_hash: machine.state_hash(), stream, has_ended: false }
     }
 
     /// The last index in the snapshot.
@@ -123,33 +129,33 @@ impl Snapshotter {
         self.state_hash
     }
 
-    /// Passes the next `size` bytes to `take`, or fewer at the end of the stream. Returns `None` if another call is
+    /// Passes the next `size` bytes to `consume`, or fewer at the end of the stream. Returns `None` if another call is
     /// needed to fill the block, or if the stream has ended.
     pub fn block<S: Service, R>(
         &mut self,
         machine: &mut Machine<S>,
         size: usize,
-        take: impl FnOnce(&[u8]) -> R,
+        consume: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        for _ in 0..STEPS_MAX {
-            if self.ended || self.stream.len() >= size {
+        for _ in 0..KEYS_PER_STEP_MAX {
+            if self.has_ended || self.stream.len() >= size {
                 break;
             }
-            self.ended = push_part(&mut self.stream, |part| machine.snapshot_next(part)) == Captured::End;
+            self.has_ended = push_part(&mut self.stream, |part| machine.snapshot_next(part)) == Captured::End;
         }
         let length = self.stream.len().min(size);
-        if length == 0 || length < size && !self.ended {
+        if length == 0 || length < size && !self.has_ended {
             return None;
         }
-        let taken = take(&self.stream[..length]);
+        let result = consume(&self.stream[..length]);
         // The buffer is reused for the next block. A new one would be reallocated several times.
         self.stream.drain(..length);
-        Some(taken)
+        Some(result)
     }
 
     /// Whether the whole stream has been returned.
-    pub fn is_over(&self) -> bool {
-        self.ended && self.stream.is_empty()
+    pub fn is_finished(&self) -> bool {
+        self.has_ended && self.stream.is_empty()
     }
 }
 
@@ -186,7 +192,7 @@ impl<S: Service> Restorer<S> {
         Self { genesis: Some(genesis.clone()), ..Self::begin_foreign(machine) }
     }
 
-    /// Starts with an empty state, for a snapshot of another cluster.
+    /// Starts with an empty state, and accepts a snapshot of any cluster.
     pub fn begin_foreign(machine: Machine<S>) -> Self {
         Self { machine, genesis: None, history: None, stream: Vec::new() }
     }
@@ -197,7 +203,7 @@ impl<S: Service> Restorer<S> {
     }
 
     /// Restores the next bytes of the stream.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.stream.extend_from_slice(bytes);
         let mut read = 0;
         while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
@@ -214,11 +220,11 @@ impl<S: Service> Restorer<S> {
                 let (head, parts) = Head::read(part)?;
                 let history = match &self.genesis {
                     Some(genesis) => ConfigurationHistory::from_parts(genesis, parts),
-                    None => ConfigurationHistory::of_latest(parts),
+                    None => ConfigurationHistory::from_latest_part(parts),
                 };
                 let history = self.history.insert(history.ok_or(SnapshotError)?);
-                self.machine = self.machine.blank(head.index, head.log_time, head.counting);
-                self.machine.configure(&history.ahead(head.index).configuration);
+                self.machine = self.machine.blank(head.index, head.log_time, head.stamp_filter);
+                self.machine.configure(&history.epoch_after(head.index).configuration);
             }
             read += 4 + length;
         }

@@ -1,6 +1,6 @@
 //! A small service for tests.
 
-use super::{Access, Applied, Captured, RequestError, Service};
+use super::{Access, ApplyContext, Captured, RequestError, Service};
 use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct Tape(pub Vec<Vec<u8>>);
 
 impl Service for Tape {
-    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let start = reply.len();
         self.0.push(request.to_vec());
         reply.extend_from_slice(&self.0.len().to_le_bytes());
@@ -23,7 +23,7 @@ impl Service for Tape {
         Revision(self.0.len() as u64)
     }
 
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend_from_slice(&reply[..8]);
     }
 

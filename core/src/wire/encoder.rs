@@ -14,7 +14,8 @@ use postcard::ser_flavors::Flavor;
 /// broadcast is encoded once, and each link's queue gets reference-counted clones of the chunks.
 #[derive(Debug)]
 pub struct Encoder {
-    /// Heads, headers and small payloads. Finished chunks are split off, so one allocation serves many frames.
+    /// Everything in a frame except large payloads. Finished chunks are split off, so one allocation serves many
+    /// frames.
     scratch: BytesMut,
     /// The finished chunks of the current frame.
     chunks: Vec<Bytes>,
@@ -23,8 +24,8 @@ pub struct Encoder {
 /// The bytes of one frame.
 #[derive(Clone, Copy, Debug)]
 pub enum Encoded<'e> {
-    /// One contiguous piece in the encoder's buffer. Copying a short frame from there is cheaper than sharing it.
-    Piece(&'e [u8]),
+    /// One slice of the encoder's buffer. Copying a short frame from there is cheaper than sharing it.
+    Contiguous(&'e [u8]),
     /// Several chunks, to be written one after the other.
     Chunks(&'e [Bytes]),
 }
@@ -32,12 +33,12 @@ pub enum Encoded<'e> {
 /// Bytes of one scratch allocation.
 const SCRATCH_LEN: usize = 16 << 10;
 /// Free bytes reserved before each frame is encoded: enough for any header that contains no list.
-const FRAME_ROOM: usize = 512;
+const FRAME_RESERVE_BYTES: usize = 512;
 /// Most headers fit into this many bytes. They are first encoded on the stack, which is faster than appending byte by
 /// byte.
 const SHORT_HEADER_MAX: usize = 64;
 /// Payloads up to this size are copied in after the header, which is cheaper than one more entry in a vectored write.
-const COPY_MAX: usize = 256;
+const COPIED_PAYLOAD_MAX: usize = 256;
 
 impl Default for Encoder {
     fn default() -> Self {
@@ -57,7 +58,11 @@ impl Encoder {
     /// Like [`Encoder::encode`], for a message with one recipient.
     pub fn encode_for_one<M: Framed>(&mut self, message: &M) -> Result<Encoded<'_>, FrameError> {
         self.encode_frame(message)?;
-        Ok(if self.chunks.is_empty() { Encoded::Piece(&self.scratch) } else { Encoded::Chunks(self.finish_chunks()) })
+        Ok(if self.chunks.is_empty() {
+            Encoded::Contiguous(&self.scratch)
+        } else {
+            Encoded::Chunks(self.finish_chunks())
+        })
     }
 
     fn finish_chunks(&mut self) -> &[Bytes] {
@@ -77,37 +82,38 @@ impl Encoder {
         // Lengths in the header have 32 bits, so the total is checked before they are used.
         Head::check_lengths::<M>(0, payload_len, M::FRAME_MAX)?;
 
-        self.scratch.reserve(FRAME_ROOM);
+        self.scratch.reserve(FRAME_RESERVE_BYTES);
         self.scratch.extend_from_slice(&[0; HEAD_LEN]);
         let mut stack_buffer = [0; SHORT_HEADER_MAX];
         match postcard::to_slice(&header, &mut stack_buffer) {
             Ok(bytes) => self.scratch.extend_from_slice(bytes),
             Err(_) => {
-                postcard::serialize_with_flavor(&header, Append(&mut self.scratch)).expect("headers are plain data");
+                postcard::serialize_with_flavor(&header, BufferWriter(&mut self.scratch))
+                    .expect("headers are plain data");
             }
         }
         let header_len = self.scratch.len() - HEAD_LEN;
         Head::check_lengths::<M>(header_len, payload_len, M::FRAME_MAX)?;
 
-        // One contiguous piece is hashed in a single call.
+        // A contiguous frame is hashed in a single call.
         let mut payloads = payloads.iter().peekable();
-        while let Some(payload) = payloads.next_if(|payload| payload.len() <= COPY_MAX) {
+        while let Some(payload) = payloads.next_if(|payload| payload.len() <= COPIED_PAYLOAD_MAX) {
             self.scratch.extend_from_slice(payload);
         }
         let body_checksum = if payloads.peek().is_none() {
             checksum(&[&self.scratch[HEAD_LEN..]])
         } else {
-            let more = payloads.clone().map(|payload| &payload[..]);
-            checksum(&iter::once(&self.scratch[HEAD_LEN..]).chain(more).collect::<Vec<_>>())
+            let rest = payloads.clone().map(|payload| &payload[..]);
+            checksum(&iter::once(&self.scratch[HEAD_LEN..]).chain(rest).collect::<Vec<_>>())
         };
-        let bytes = Head { kind: M::KIND, header: header_len, payload: payload_len, body_checksum }.encode();
+        let bytes = Head { kind: M::KIND, header_len, payload_len, body_checksum }.encode();
         self.scratch[..HEAD_LEN].copy_from_slice(&bytes);
         payloads.for_each(|payload| self.append_payload(payload));
         Ok(())
     }
 
     fn append_payload(&mut self, payload: &Bytes) {
-        if payload.len() <= COPY_MAX {
+        if payload.len() <= COPIED_PAYLOAD_MAX {
             return self.scratch.extend_from_slice(payload);
         }
         if !self.scratch.is_empty() {
@@ -121,26 +127,26 @@ impl Encoder {
 #[derive(Default)]
 struct Payloads<'m> {
     first: Option<&'m Bytes>,
-    more: Vec<&'m Bytes>,
+    rest: Vec<&'m Bytes>,
 }
 
 impl<'m> Payloads<'m> {
     fn push(&mut self, payload: &'m Bytes) {
         match self.first {
             None => self.first = Some(payload),
-            Some(_) => self.more.push(payload),
+            Some(_) => self.rest.push(payload),
         }
     }
 
     fn iter(&self) -> impl Iterator<Item = &'m Bytes> + Clone {
-        self.first.into_iter().chain(self.more.iter().copied())
+        self.first.into_iter().chain(self.rest.iter().copied())
     }
 }
 
 /// Lets `postcard` append to the buffer.
-struct Append<'a>(&'a mut BytesMut);
+struct BufferWriter<'a>(&'a mut BytesMut);
 
-impl Flavor for Append<'_> {
+impl Flavor for BufferWriter<'_> {
     type Output = ();
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {

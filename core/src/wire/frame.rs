@@ -30,7 +30,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The rule that the received bytes break. The link must be closed.
+/// The reason why received bytes are not a valid frame. The link must be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameError {
     /// The first byte is not [`MAGIC`].
@@ -85,9 +85,9 @@ impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FrameError::Magic(byte) => write!(f, "the first byte is {byte:02x}, a frame begins with {MAGIC:02x}"),
-            FrameError::Version(version) => write!(f, "frame version {version}; only version {VERSION} is known here"),
+            FrameError::Version(version) => write!(f, "unsupported frame version {version}; expected {VERSION}"),
             FrameError::HeadChecksum => f.write_str("the head of a frame is damaged: its checksum does not match"),
-            FrameError::UnknownKind(kind, 0) => write!(f, "no kind of frame has number {kind}"),
+            FrameError::UnknownKind(kind, 0) => write!(f, "unknown frame kind {kind}"),
             FrameError::UnknownKind(_, flags) => write!(f, "the reserved byte of a frame is {flags:02x}, not zero"),
             FrameError::WrongKind { expected, actual } => {
                 write!(f, "expected a {expected}, found a {actual}: is this the right port?")
@@ -100,13 +100,13 @@ impl fmt::Display for FrameError {
             }
             FrameError::BodyChecksum => f.write_str("the body of a frame is damaged: its checksum does not match"),
             FrameError::Header(kind) => write!(f, "a frame's header is not a {kind}"),
-            FrameError::HeaderTrailing { bytes } => write!(f, "{bytes} bytes too many in a frame's header"),
+            FrameError::HeaderTrailing { bytes } => write!(f, "{bytes} trailing bytes in a frame's header"),
             FrameError::PayloadShort { bytes } => write!(f, "{bytes} bytes are missing in a frame's payload area"),
-            FrameError::PayloadTrailing { bytes } => write!(f, "{bytes} bytes too many in a frame's payload area"),
+            FrameError::PayloadTrailing { bytes } => write!(f, "{bytes} trailing bytes in a frame's payload area"),
             FrameError::Batch => f.write_str("a payload is not a batch"),
             FrameError::Piece => f.write_str("a piece of bulk data is damaged, or comes before the Hello"),
-            FrameError::Truncated => f.write_str("the bytes end before the frame does"),
-            FrameError::Trailing { bytes } => write!(f, "{bytes} bytes too many after a frame"),
+            FrameError::Truncated => f.write_str("the frame is truncated"),
+            FrameError::Trailing { bytes } => write!(f, "{bytes} trailing bytes after a frame"),
         }
     }
 }
@@ -123,12 +123,12 @@ pub fn checksum(pieces: &[&[u8]]) -> u32 {
     hasher.digest() as u32
 }
 
-/// A valid head.
+/// The validated fixed-size start of a frame. The header, which is the encoded message, follows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Head {
     pub(super) kind: Kind,
-    pub(super) header: usize,
-    pub(super) payload: usize,
+    pub(super) header_len: usize,
+    pub(super) payload_len: usize,
     pub(super) body_checksum: u32,
 }
 
@@ -148,7 +148,7 @@ impl Head {
     pub(super) fn encode(&self) -> [u8; HEAD_LEN] {
         let mut bytes = [0; HEAD_LEN];
         bytes[..4].copy_from_slice(&[MAGIC, VERSION, self.kind as u8, 0]);
-        let lengths = [self.header, self.payload].map(|n| u32::try_from(n).expect("limits are below 4 GiB"));
+        let lengths = [self.header_len, self.payload_len].map(|n| u32::try_from(n).expect("limits are below 4 GiB"));
         bytes[4..8].copy_from_slice(&lengths[0].to_le_bytes());
         bytes[8..12].copy_from_slice(&lengths[1].to_le_bytes());
         bytes[12..16].copy_from_slice(&self.body_checksum.to_le_bytes());
@@ -171,8 +171,8 @@ impl Head {
         if kind != M::KIND {
             return Err(FrameError::WrongKind { expected: M::KIND, actual: kind });
         }
-        let head = Head { kind, header: word(4) as usize, payload: word(8) as usize, body_checksum: word(12) };
-        Self::check_lengths::<M>(head.header, head.payload, limit)?;
+        let head = Head { kind, header_len: word(4) as usize, payload_len: word(8) as usize, body_checksum: word(12) };
+        Self::check_lengths::<M>(head.header_len, head.payload_len, limit)?;
         Ok(head)
     }
 
@@ -185,8 +185,11 @@ impl Head {
     }
 
     /// Decodes the message. Header and payload area must be complete and checked.
-    fn open<M: Framed>(&self, header: &[u8], mut payload: Bytes) -> Result<M, FrameError> {
-        assert!(header.len() == self.header && payload.len() == self.payload, "a frame is opened when it is whole");
+    fn decode_body<M: Framed>(&self, header: &[u8], mut payload: Bytes) -> Result<M, FrameError> {
+        assert!(
+            header.len() == self.header_len && payload.len() == self.payload_len,
+            "only complete frames are decoded"
+        );
         let (header, rest) =
             postcard::take_from_bytes::<M::Header>(header).map_err(|_| FrameError::Header(self.kind))?;
         if !rest.is_empty() {
@@ -214,8 +217,8 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
     check_magic(*frame.first().ok_or(FrameError::Truncated)?)?;
     let head = frame.first_chunk::<HEAD_LEN>().ok_or(FrameError::Truncated)?;
     let head = Head::decode::<M>(head, M::FRAME_MAX)?;
-    let header_end = HEAD_LEN + head.header;
-    let end = header_end + head.payload;
+    let header_end = HEAD_LEN + head.header_len;
+    let end = header_end + head.payload_len;
     if frame.len() < end {
         return Err(FrameError::Truncated);
     }
@@ -223,7 +226,7 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
         return Err(FrameError::Trailing { bytes: frame.len() - end });
     }
     head.check_body(&[&frame[HEAD_LEN..]])?;
-    head.open(&frame[HEAD_LEN..header_end], frame.slice(header_end..))
+    head.decode_body(&frame[HEAD_LEN..header_end], frame.slice(header_end..))
 }
 
 /// Reassembles messages from the bytes of one link. It holds at most one unfinished frame, so its memory is bounded by
@@ -251,7 +254,7 @@ pub struct FrameReader<M> {
     header: Vec<u8>,
     payload: Vec<u8>,
     /// The first error. It is final, because the position in the byte stream is lost.
-    failed: Option<FrameError>,
+    error: Option<FrameError>,
     message: PhantomData<fn() -> M>,
 }
 
@@ -271,7 +274,7 @@ impl<M: Framed> FrameReader<M> {
             current: None,
             header: Vec::new(),
             payload: Vec::new(),
-            failed: None,
+            error: None,
             message: PhantomData,
         }
     }
@@ -280,58 +283,61 @@ impl<M: Framed> FrameReader<M> {
     /// an error the link must be closed: every further call returns the same error. All links of a driver share
     /// `payloads`.
     pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
-        if let Some(error) = self.failed {
+        if let Some(error) = self.error {
             return Err(error);
         }
-        let result = if self.head_len == 0 { self.read_whole(bytes, payloads) } else { self.advance(bytes, payloads) };
-        result.inspect_err(|error| self.failed = Some(*error))
+        let result =
+            if self.head_len == 0 { self.read_new_frame(bytes, payloads) } else { self.read_buffered(bytes, payloads) };
+        result.inspect_err(|error| self.error = Some(*error))
     }
 
     /// Number of bytes of the unfinished frame received so far.
-    pub fn pending(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.head_len + self.header.len() + self.payload.len()
     }
 
     /// Allocated bytes of the two buffers.
-    pub fn memory(&self) -> usize {
+    pub fn allocated_bytes(&self) -> usize {
         self.header.capacity() + self.payload.capacity()
     }
 
     /// Starts reading a new frame. Most frames arrive in one piece and skip the buffers.
-    fn read_whole(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
-        let Some((head, rest)) = bytes.split_first_chunk::<HEAD_LEN>() else { return self.advance(bytes, payloads) };
+    fn read_new_frame(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
+        let Some((head, rest)) = bytes.split_first_chunk::<HEAD_LEN>() else {
+            return self.read_buffered(bytes, payloads);
+        };
         let head = Head::decode::<M>(head, self.limit)?;
-        let Some((body, rest)) = rest.split_at_checked(head.header + head.payload) else {
-            return self.advance(bytes, payloads);
+        let Some((body, rest)) = rest.split_at_checked(head.header_len + head.payload_len) else {
+            return self.read_buffered(bytes, payloads);
         };
         *bytes = rest;
         head.check_body(&[body])?;
-        let (header, payload) = body.split_at(head.header);
-        head.open(header, payloads.hold(payload)).map(Some)
+        let (header, payload) = body.split_at(head.header_len);
+        head.decode_body(header, payloads.store(payload)).map(Some)
     }
 
-    fn advance(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
-        let Some(head) = self.head(bytes)? else { return Ok(None) };
-        let part = take(bytes, head.header - self.header.len());
+    fn read_buffered(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
+        let Some(head) = self.read_head(bytes)? else { return Ok(None) };
+        let part = take(bytes, head.header_len - self.header.len());
         self.header.extend_from_slice(part);
-        if self.header.len() < head.header {
+        if self.header.len() < head.header_len {
             return Ok(None);
         }
-        let part = take(bytes, head.payload - self.payload.len());
-        make_room(&mut self.payload, part.len(), head.payload);
+        let part = take(bytes, head.payload_len - self.payload.len());
+        reserve_payload(&mut self.payload, part.len(), head.payload_len);
         self.payload.extend_from_slice(part);
-        if self.payload.len() < head.payload {
+        if self.payload.len() < head.payload_len {
             return Ok(None);
         }
         head.check_body(&[&self.header, &self.payload])?;
-        let message = head.open(&self.header, payloads.hold_buffer(&mut self.payload))?;
+        let message = head.decode_body(&self.header, payloads.store_buffer(&mut self.payload))?;
         self.head_len = 0;
         self.current = None;
         self.header.clear();
         Ok(Some(message))
     }
 
-    fn head(&mut self, bytes: &mut &[u8]) -> Result<Option<Head>, FrameError> {
+    fn read_head(&mut self, bytes: &mut &[u8]) -> Result<Option<Head>, FrameError> {
         if self.current.is_some() {
             return Ok(self.current);
         }
@@ -356,14 +362,14 @@ fn take<'a>(bytes: &mut &'a [u8], n: usize) -> &'a [u8] {
     part
 }
 
-/// Makes room for `more` bytes of a payload area of `total` bytes. The buffer grows a little ahead of the received
-/// bytes, and ends at exactly `total`.
-fn make_room(buffer: &mut Vec<u8>, more: usize, total: usize) {
-    const AHEAD: usize = 64 << 10;
+/// Makes room for `more` bytes of a payload area of `total` bytes. The capacity grows with the received bytes, by
+/// doubling, and never exceeds `total`.
+fn reserve_payload(buffer: &mut Vec<u8>, more: usize, total: usize) {
+    const CAPACITY_MIN: usize = 64 << 10;
     let needed = buffer.len() + more;
     if buffer.capacity() < needed {
-        let ahead = needed.saturating_mul(2).max(AHEAD).min(total);
-        buffer.reserve_exact(ahead - buffer.len());
+        let capacity = needed.saturating_mul(2).max(CAPACITY_MIN).min(total);
+        buffer.reserve_exact(capacity - buffer.len());
     }
 }
 
@@ -375,10 +381,10 @@ pub struct SmallPayloads {
 }
 
 impl SmallPayloads {
-    const CHUNK: usize = 8 << 10;
+    const CHUNK_BYTES: usize = 8 << 10;
     const SMALL_MAX: usize = 1 << 10;
 
-    fn hold(&mut self, payload: &[u8]) -> Bytes {
+    fn store(&mut self, payload: &[u8]) -> Bytes {
         if payload.is_empty() {
             return Bytes::new();
         }
@@ -386,19 +392,19 @@ impl SmallPayloads {
             return Bytes::copy_from_slice(payload);
         }
         if self.chunk.capacity() < payload.len() {
-            self.chunk = BytesMut::with_capacity(Self::CHUNK);
+            self.chunk = BytesMut::with_capacity(Self::CHUNK_BYTES);
         }
         self.chunk.extend_from_slice(payload);
         self.chunk.split().freeze()
     }
 
-    /// Like [`SmallPayloads::hold`], for a payload in its own buffer, which is left empty.
-    fn hold_buffer(&mut self, payload: &mut Vec<u8>) -> Bytes {
+    /// Like [`SmallPayloads::store`], for a payload in its own buffer, which is left empty.
+    fn store_buffer(&mut self, payload: &mut Vec<u8>) -> Bytes {
         if payload.len() > Self::SMALL_MAX {
             return Bytes::from(core::mem::take(payload));
         }
-        let held = self.hold(payload);
+        let stored = self.store(payload);
         payload.clear();
-        held
+        stored
     }
 }

@@ -46,12 +46,12 @@ pub struct Outbox<T> {
     frames: VecDeque<(T, usize)>,
     /// Bytes of the first frame that have been sent.
     offset: usize,
-    queued: usize,
+    queued_bytes: usize,
     window: SendWindow,
     /// Bytes sent since the last piece that asked for an ack, and when that piece was sent.
-    unmarked: u64,
-    marked_at: Time,
-    marks: u64,
+    bytes_since_ack_request: u64,
+    ack_requested_at: Time,
+    ack_requests: u64,
 }
 
 /// The next bulk bytes to send.
@@ -82,21 +82,29 @@ impl<T: Clone> Outbox<T> {
     /// The outbox of a new connection.
     pub fn new(options: &Options) -> Self {
         let window = SendWindow::new(Span(options.heartbeat.0 / 2), options.election_timeout, WINDOW_MAX);
-        Self { frames: VecDeque::new(), offset: 0, queued: 0, window, unmarked: 0, marked_at: Time::ZERO, marks: 0 }
+        Self {
+            frames: VecDeque::new(),
+            offset: 0,
+            queued_bytes: 0,
+            window,
+            bytes_since_ack_request: 0,
+            ack_requested_at: Time::ZERO,
+            ack_requests: 0,
+        }
     }
 
     /// Bytes that have not been sent yet.
-    pub fn queued(&self) -> usize {
-        self.queued
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
     }
 
     /// Queues a frame of `length` bytes. Returns false, and drops it, if the outbox would exceed [`OUTBOX_MAX`].
     #[must_use]
     pub fn push(&mut self, frame: T, length: usize) -> bool {
-        let fits = self.queued + length <= OUTBOX_MAX;
+        let fits = self.queued_bytes + length <= OUTBOX_MAX;
         if fits {
             self.frames.push_back((frame, length));
-            self.queued += length;
+            self.queued_bytes += length;
         }
         fits
     }
@@ -106,41 +114,42 @@ impl<T: Clone> Outbox<T> {
     pub fn next(&mut self, now: Time) -> Option<Piece<T>> {
         let (frame, length) = self.frames.front()?;
         let limit = self.window.limit(now);
-        let room = limit.saturating_sub(self.window.in_flight() + self.unmarked) as usize;
-        if room == 0 && self.unmarked == 0 {
+        let free_bytes = limit.saturating_sub(self.window.in_flight() + self.bytes_since_ack_request) as usize;
+        if free_bytes == 0 && self.bytes_since_ack_request == 0 {
             return None;
         }
         // Four acks per send window keep data flowing.
-        let spacing = (limit as usize / 4).min(PIECE_MAX);
-        let range = self.offset..(self.offset + room.min(spacing)).min(*length);
-        let (frame, is_last) = ((room > 0).then(|| frame.clone()), range.end == *length);
+        let ack_interval_bytes = (limit as usize / 4).min(PIECE_MAX);
+        let range = self.offset..(self.offset + free_bytes.min(ack_interval_bytes)).min(*length);
+        let (frame, is_last) = ((free_bytes > 0).then(|| frame.clone()), range.end == *length);
         self.offset = if is_last { 0 } else { range.end };
         self.frames.pop_front_if(|_| is_last);
-        self.queued -= range.len();
-        self.unmarked += range.len() as u64;
-        let wants_ack =
-            range.len() == room || self.unmarked >= spacing as u64 || now.since(self.marked_at) >= self.window.target();
+        self.queued_bytes -= range.len();
+        self.bytes_since_ack_request += range.len() as u64;
+        let wants_ack = range.len() == free_bytes
+            || self.bytes_since_ack_request >= ack_interval_bytes as u64
+            || now.since(self.ack_requested_at) >= self.window.target();
         if wants_ack {
-            self.marks += 1;
-            self.window.send(now, self.marks, self.unmarked);
-            (self.unmarked, self.marked_at) = (0, now);
+            self.ack_requests += 1;
+            self.window.send(now, self.ack_requests, self.bytes_since_ack_request);
+            (self.bytes_since_ack_request, self.ack_requested_at) = (0, now);
         }
-        let has_backlog = !is_last || self.queued > room - range.len();
+        let has_backlog = !is_last || self.queued_bytes > free_bytes - range.len();
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
     /// Records that the peer has a backlog, so its acks wait behind its bulk data.
-    pub fn peer_has_backlog(&mut self, now: Time) {
+    pub fn on_peer_backlog(&mut self, now: Time) {
         self.window.share(now);
     }
 
     /// Handles an ack. Returns whether further bulk data is in flight, which the driver reports as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
-    pub fn acked(&mut self, now: Time) -> bool {
+    pub fn on_ack(&mut self, now: Time) -> bool {
         if let Some(mark) = self.window.oldest() {
             self.window.acknowledge(now, mark);
         }
-        self.queued > 0 || self.window.in_flight() > 0
+        self.queued_bytes > 0 || self.window.in_flight() > 0
     }
 }
 
@@ -154,7 +163,7 @@ pub enum Received {
         wants_ack: bool,
         has_backlog: bool,
     },
-    /// The peer has acknowledged a piece. The driver calls [`Outbox::acked`].
+    /// The peer has acknowledged a piece. The driver calls [`Outbox::on_ack`].
     Ack,
 }
 
@@ -167,25 +176,25 @@ pub struct LinkReader {
     head: [u8; PIECE_HEAD_LEN],
     head_len: usize,
     /// Remaining bytes of the current piece.
-    left: usize,
+    piece_bytes_left: usize,
 }
 
 impl LinkReader {
     /// Like [`FrameReader::read`]: consumes bytes up to the next event. After an error the link must be closed.
     pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<Received>, FrameError> {
         loop {
-            let received = if self.head_len == PIECE_HEAD_LEN && self.left == 0 {
+            let received = if self.head_len == PIECE_HEAD_LEN && self.piece_bytes_left == 0 {
                 self.end_piece()
             } else if bytes.is_empty() {
                 return Ok(None);
             } else if self.head_len == PIECE_HEAD_LEN {
-                let mut part = &bytes[..self.left.min(bytes.len())];
+                let mut part = &bytes[..self.piece_bytes_left.min(bytes.len())];
                 let offered = part.len();
                 let message = self.bulk.read(&mut part, payloads)?;
-                self.left -= offered - part.len();
+                self.piece_bytes_left -= offered - part.len();
                 *bytes = &bytes[offered - part.len()..];
                 message.map(Received::Message)
-            } else if self.head_len > 0 || self.control.pending() == 0 && bytes[0] == PIECE_MAGIC {
+            } else if self.head_len > 0 || self.control.buffered_bytes() == 0 && bytes[0] == PIECE_MAGIC {
                 self.read_head(bytes)?;
                 None
             } else {
@@ -204,8 +213,8 @@ impl LinkReader {
         *bytes = rest;
         if self.head_len == PIECE_HEAD_LEN {
             let [_, flags, length @ ..] = self.head;
-            self.left = u32::from_le_bytes(length) as usize;
-            if self.head != PIECE_ACK && (flags > (WANTS_ACK | HAS_BACKLOG) || self.left > PIECE_MAX) {
+            self.piece_bytes_left = u32::from_le_bytes(length) as usize;
+            if self.head != PIECE_ACK && (flags > (WANTS_ACK | HAS_BACKLOG) || self.piece_bytes_left > PIECE_MAX) {
                 return Err(FrameError::Piece);
             }
         }
@@ -271,7 +280,7 @@ mod tests {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),
-                            Received::Piece { wants_ack: true, .. } => _ = outbox.acked(now),
+                            Received::Piece { wants_ack: true, .. } => _ = outbox.on_ack(now),
                             _ => {}
                         }
                     }
@@ -285,7 +294,7 @@ mod tests {
     #[test]
     fn outbox_is_bounded_and_ignores_unsolicited_ack() {
         let mut outbox = Outbox::new(&Options::default());
-        assert!(!outbox.acked(Time::ZERO));
+        assert!(!outbox.on_ack(Time::ZERO));
         assert!(outbox.push((), OUTBOX_MAX) && !outbox.push((), 1));
     }
 

@@ -40,7 +40,7 @@ impl Framed for PeerMessage {
     type Header = PeerMessage<u32>;
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> PeerMessage<u32> {
-        let Ok(header) = self.try_map_payloads(&mut |batch| length(batch.bytes(), payload));
+        let Ok(header) = self.try_map_payloads(&mut |batch| extract_payload(batch.bytes(), payload));
         header
     }
 
@@ -63,7 +63,7 @@ impl Framed for ClientRequest {
     type Header = (u64, String, Body<u32>);
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header {
-        let Ok(body) = self.body.try_map_payloads(&mut |bytes| length(bytes, payload));
+        let Ok(body) = self.body.try_map_payloads(&mut |bytes| extract_payload(bytes, payload));
         (self.tag, self.caller.borrowed().program().unwrap_or_default().into(), body)
     }
 
@@ -85,7 +85,7 @@ impl Framed for ClientResponse {
     type Header = ClientResponse<u32>;
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> ClientResponse<u32> {
-        let Ok(header) = self.try_map_payloads(&mut |bytes| length(bytes, payload));
+        let Ok(header) = self.try_map_payloads(&mut |bytes| extract_payload(bytes, payload));
         header
     }
 
@@ -98,7 +98,7 @@ impl Framed for ClientResponse {
 }
 
 /// Passes `bytes` to `payload` and returns their length. The encoder refuses frames whose lengths exceed 32 bits.
-fn length<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
+fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
     payload(bytes);
     Ok(bytes.len() as u32)
 }
@@ -140,8 +140,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Delegate { view, index, ref batch, commit_index } => {
                 PeerMessage::Delegate { view, index, batch: convert(batch)?, commit_index }
             }
-            PeerMessage::Forward { nonce, ref batch, ref terms } => {
-                PeerMessage::Forward { nonce, batch: convert(batch)?, terms: terms.clone() }
+            PeerMessage::Forward { nonce, ref batch, ref forward_options } => {
+                PeerMessage::Forward { nonce, batch: convert(batch)?, forward_options: forward_options.clone() }
             }
             PeerMessage::Forwarded { nonce, outcome } => PeerMessage::Forwarded { nonce, outcome },
             PeerMessage::HighWaterAsk { nonce } => PeerMessage::HighWaterAsk { nonce },

@@ -110,15 +110,15 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
 fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
     let options = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
-    let caller = Caller::at(([10, 0, 0, 7], 4100).into());
+    let caller = Caller::from_address(([10, 0, 0, 7], 4100).into());
     let forwarded = ForwardedChange { nonce: request_id, view: VIEW, caller, change: Box::new(change()), force: true };
     let probe = Probe { incarnation: request_id.0, sent: Time(1 << 40), chosen: index };
     vec![
         PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
-        PeerMessage::Forward { nonce: request_id, batch: batch(3), terms: Box::new(options) },
+        PeerMessage::Forward { nonce: request_id, batch: batch(3), forward_options: Box::new(options) },
         PeerMessage::Forwarded {
             nonce: request_id,
-            outcome: ForwardOutcome::Placed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
+            outcome: ForwardOutcome::Proposed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
         },
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
         PeerMessage::Forwarded {
@@ -295,7 +295,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     };
     all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
-    let (node, cluster) = (NodeId(2), Some(ClusterFacts { id: ClusterId(5), members: 3, quorum: 2 }));
+    let (node, cluster) = (NodeId(2), Some(ClusterInfo { id: ClusterId(5), members: 3, quorum: 2 }));
     all.push(ClientResponse::Members { tag, node, cluster, members: members.clone().into() });
     all.push(ClientResponse::Members { tag, node, cluster: None, members: [].into() });
     let report = Report {

@@ -18,11 +18,11 @@ fn encode<M: Framed>(message: &M) -> Bytes {
 /// Builds a frame of `M` with any header and payload area, and valid checksums.
 fn forge<M: Framed>(header: &[u8], payload: &[u8]) -> Bytes {
     let body_checksum = checksum(&[header, payload]);
-    let head = frame::Head { kind: M::KIND, header: header.len(), payload: payload.len(), body_checksum };
+    let head = frame::Head { kind: M::KIND, header_len: header.len(), payload_len: payload.len(), body_checksum };
     Bytes::from([head.encode().as_slice(), header, payload].concat())
 }
 
-fn head_of(kind: u8, header: u32, payload: u32) -> Vec<u8> {
+fn encode_head(kind: u8, header: u32, payload: u32) -> Vec<u8> {
     let mut head = vec![MAGIC, VERSION, kind, 0];
     head.extend_from_slice(&header.to_le_bytes());
     head.extend_from_slice(&payload.to_le_bytes());
@@ -69,7 +69,7 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
                 read.push(message);
             }
         }
-        assert_eq!(reader.pending(), 0);
+        assert_eq!(reader.buffered_bytes(), 0);
         assert_eq!(read, messages, "in parts of {part_len}");
     }
 }
@@ -200,25 +200,25 @@ fn each_invalid_head_has_its_own_error() {
     let check = |bytes: &[u8], error: FrameError| assert_eq!(read_error::<PeerMessage>(bytes), error);
     check(b"GET / HTTP/1.1\r\n", FrameError::Magic(b'G'));
     check(&[0], FrameError::Magic(0));
-    let mut newer = head_of(1, 0, 0);
+    let mut newer = encode_head(1, 0, 0);
     newer[1] = 9;
     check(&newer, FrameError::Version(9));
-    let mut damaged = head_of(1, 0, 0);
+    let mut damaged = encode_head(1, 0, 0);
     damaged[9] ^= 1;
     check(&damaged, FrameError::HeadChecksum);
-    check(&head_of(0, 0, 0), FrameError::UnknownKind(0, 0));
-    let mut reserved = head_of(1, 0, 0);
+    check(&encode_head(0, 0, 0), FrameError::UnknownKind(0, 0));
+    let mut reserved = encode_head(1, 0, 0);
     reserved[3] = 1;
     let head_checksum = checksum(&[&reserved[..16]]).to_le_bytes();
     reserved[16..].copy_from_slice(&head_checksum);
     check(&reserved, FrameError::UnknownKind(1, 1));
-    check(&head_of(2, 0, 0), FrameError::WrongKind { expected: Kind::Peer, actual: Kind::Request });
-    check(&head_of(1, 1, 100 << 20), FrameError::TooLarge { limit, actual: (100 << 20) + 21 });
-    check(&head_of(1, 1, u32::MAX), FrameError::TooLarge { limit, actual: u64::from(u32::MAX) + 21 });
-    check(&head_of(1, u32::MAX, u32::MAX), FrameError::TooLarge { limit, actual: 2 * u64::from(u32::MAX) + 20 });
+    check(&encode_head(2, 0, 0), FrameError::WrongKind { expected: Kind::Peer, actual: Kind::Request });
+    check(&encode_head(1, 1, 100 << 20), FrameError::TooLarge { limit, actual: (100 << 20) + 21 });
+    check(&encode_head(1, 1, u32::MAX), FrameError::TooLarge { limit, actual: u64::from(u32::MAX) + 21 });
+    check(&encode_head(1, u32::MAX, u32::MAX), FrameError::TooLarge { limit, actual: 2 * u64::from(u32::MAX) + 20 });
     let header = (1 << 20) + 1;
-    check(&head_of(1, header, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header) });
-    check(&head_of(1, 0, 0), FrameError::Header(Kind::Peer));
+    check(&encode_head(1, header, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header) });
+    check(&encode_head(1, 0, 0), FrameError::Header(Kind::Peer));
     check(&forge::<PeerMessage>(&[200], &[]), FrameError::Header(Kind::Peer));
     let mut corrupt = forge::<PeerMessage>(&[200], &[]).to_vec();
     corrupt[HEAD_LEN] ^= 1;
@@ -227,10 +227,10 @@ fn each_invalid_head_has_its_own_error() {
 
 #[test]
 fn oversized_frame_is_rejected_by_reader_and_encoder() {
-    let error = read_error::<ClientRequest>(&head_of(2, 20, 100_000_000));
+    let error = read_error::<ClientRequest>(&encode_head(2, 20, 100_000_000));
     expect!["a frame of 100000040 bytes is over the limit of 2162688"].assert_eq(&error.to_string());
     let mut limited_reader = FrameReader::<ClientRequest>::new(99);
-    let error = limited_reader.read(&mut head_of(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
+    let error = limited_reader.read(&mut encode_head(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });
 
     let mut encoder = Encoder::default();
@@ -275,7 +275,7 @@ fn unicast_and_broadcast_encodings_are_equal() {
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; length]) },
         );
         let bytes = match encoder.encode_for_one(&request).unwrap() {
-            Encoded::Piece(piece) => piece.to_vec(),
+            Encoded::Contiguous(piece) => piece.to_vec(),
             Encoded::Chunks(chunks) => chunks.concat(),
         };
         assert_eq!(bytes, encode(&request), "{length} bytes, with no leftovers from earlier frames");

@@ -7,7 +7,7 @@ use crate::store;
 use alloc::vec::Vec;
 use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 
-/// Takes the stream of a [snapshot](iosdb_core::service::Snapshotter), and returns the parts that belong in a backup.
+/// Filters the stream of a [snapshot](iosdb_core::service::Snapshotter) down to the parts that belong in a backup.
 /// Buffers at most one incomplete part.
 #[derive(Default, Debug)]
 pub struct BackupFilter {
@@ -19,8 +19,8 @@ pub struct BackupFilter {
 }
 
 impl BackupFilter {
-    /// Takes the next bytes of the snapshot, and returns the next bytes of the backup.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
+    /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
+    pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.stream.extend_from_slice(bytes);
         let (mut kept, mut consumed) = (Vec::new(), 0);
         while let Some((length, rest)) = self.stream[consumed..].split_first_chunk() {

@@ -49,9 +49,11 @@ mod watch;
 pub use backup::BackupFilter;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use paging::{is_truncated, next_page};
-pub use reply::{Brief, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply};
+pub use reply::{
+    BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply,
+};
 pub use request::{
-    Attach, BadRequest, By, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, Range, Relation, Target,
+    BadRequest, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
     Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use store::{Limits, Store, TTL_MAX, TTL_MIN};

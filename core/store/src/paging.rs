@@ -3,7 +3,7 @@
 use super::{
     Operation, OperationReply, Range, Reply,
     codec::List,
-    request::{By, encode},
+    request::{SortBy, encode},
 };
 use bytes::Bytes;
 use iosdb_core::Revision;
@@ -17,7 +17,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     let (Some(Some(Operation::Range(range))), None) = (operations.next(), operations.next()) else { return None };
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
     let [OperationReply::Found(found)] = &outcomes[..] else { return None };
-    if !found.more || range.order.by != By::Key || range.order.descending {
+    if !found.more || range.order.by != SortBy::Key || range.order.descending {
         return None;
     }
     let limit = match range.limit {
@@ -33,8 +33,8 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|pair| match pair {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),
-        (Operation::If { then, otherwise, .. }, OperationReply::Branch { held, outcomes }) => {
-            is_truncated(if *held { then } else { otherwise }, outcomes)
+        (Operation::If { then, otherwise, .. }, OperationReply::Branch { succeeded, outcomes }) => {
+            is_truncated(if *succeeded { then } else { otherwise }, outcomes)
         }
         _ => false,
     })

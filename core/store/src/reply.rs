@@ -3,13 +3,13 @@
 //! ```text
 //! reply    00  outcome*                                        one for each operation, in their order
 //!          01  error                                         the request was refused and changed nothing
-//!          02  done u8  held u8                                brief form of either of the above
+//!          02  done u8  succeeded u8                           brief form of either of the above
 //! outcome  01  count u64  entry*  more u8  next                range
 //!          02  entry*                                          put; the previous entry, if it was asked for
 //!          03  count u64  entry*  more u8  next                delete; the deleted entries, if they were asked for
 //!          04  number i64                                      increment; the new value
 //!          05  key                                             sequential put; the key
-//!          06  held u8  outcome*                               transaction; the outcomes of the branch
+//!          06  succeeded u8  outcome*                          transaction; the outcomes of the branch
 //!          07  lease u64  ttl u64                              lease granted
 //!          08  ttl u64 *                                       leases refreshed; 0 for those that do not exist
 //!          09  lease u64  ttl u64  left u64  key*              a lease
@@ -27,11 +27,11 @@ use iosdb_core::{LeaseId, Revision, Span};
 /// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
-pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
+pub(super) const REQUEST_VISITED_KEYS_MAX: usize = 100_000;
 /// Maximum bytes of watch events that the deletions of one revision may cause. So a watch that does not ask for
 /// previous entries gets each revision in one message: the events of writes are bounded by the length of their request.
 /// The size of previous entries is unbounded, so a watch that includes them may get a revision in several messages.
-pub(super) const DELETIONS_MAX: usize = 16 << 20;
+pub(super) const DELETION_EVENT_BYTES_MAX: usize = 16 << 20;
 
 /// The revisions, version and lease of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -56,11 +56,11 @@ pub struct Pair<'a> {
 }
 
 /// The encoded size of a pair in bytes, excluding its key and value.
-pub(super) const PAIR_MIN: usize = 40;
+pub(super) const PAIR_OVERHEAD_BYTES: usize = 40;
 
 impl Pair<'_> {
     fn encoded_len(&self) -> usize {
-        PAIR_MIN + self.key.len() + self.value.len()
+        PAIR_OVERHEAD_BYTES + self.key.len() + self.value.len()
     }
 }
 
@@ -102,10 +102,10 @@ pub enum OperationReply<'a> {
     /// Increment: the new value.
     Number(i64),
     /// Sequential put: the key that was created.
-    Named(&'a [u8]),
+    CreatedKey(&'a [u8]),
     Branch {
         /// Whether all compares held.
-        held: bool,
+        succeeded: bool,
         /// The outcomes of the operations that were executed.
         outcomes: Vec<OperationReply<'a>>,
     },
@@ -158,18 +158,18 @@ pub enum Reply<'a> {
     /// The whole request was refused, and changed nothing.
     Refused(ExecutionError),
     /// The reply to a retry. The first reply was lost, and was too long for the session to cache.
-    Brief(Brief),
+    Brief(BriefReply),
 }
 
 /// The brief form of a reply that was too long to cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Brief {
+pub enum BriefReply {
     /// The request was refused and changed nothing. The reason is lost.
     Refused,
-    /// The request was executed, at the revision of this answer. Its results are lost, except for `held`.
+    /// The request was executed, at the revision of this answer. Its results are lost, except for `succeeded`.
     Done {
         /// Whether the conditions of all top-level transactions held. Nested transactions do not count.
-        held: bool,
+        succeeded: bool,
     },
 }
 
@@ -206,11 +206,11 @@ impl fmt::Display for ExecutionError {
             ExecutionError::DuplicateKey(key) => write!(f, "the request writes \"{}\" twice", key.escape_ascii()),
             ExecutionError::KeyNotFound(key) => write!(f, "\"{}\" does not exist", key.escape_ascii()),
             ExecutionError::NotANumber(key) => {
-                write!(f, "the value of \"{}\" is not a whole number of 64 bits", key.escape_ascii())
+                write!(f, "the value of \"{}\" is not a 64-bit integer", key.escape_ascii())
             }
-            ExecutionError::Overflow(key) => write!(f, "the sum for \"{}\" is beyond 64 bits", key.escape_ascii()),
+            ExecutionError::Overflow(key) => write!(f, "the sum for \"{}\" overflows 64 bits", key.escape_ascii()),
             ExecutionError::LeaseNotFound(lease) => write!(f, "lease {lease} has ended or never existed"),
-            ExecutionError::LeaseExists(lease) => write!(f, "lease {lease} exists already"),
+            ExecutionError::LeaseExists(lease) => write!(f, "lease {lease} already exists"),
             ExecutionError::Compacted(oldest) => {
                 write!(f, "that revision is compacted; the oldest one that can be read is {oldest}")
             }
@@ -218,21 +218,20 @@ impl fmt::Display for ExecutionError {
                 write!(f, "that revision is in the future; the current one is {current}")
             }
             ExecutionError::TooLarge => f.write_str(
-                "the request concerns too many keys or bytes at once; divide it, set limits, or read without writing \
-                 and in the order of keys",
+                "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
+                 sorted by key",
             ),
         }
     }
 }
 
-impl fmt::Display for Brief {
+impl fmt::Display for BriefReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Brief::Refused => "not done; the reason was too long to be kept until the request was repeated",
-            Brief::Done { held: true } => "done; the results were too long to be kept until the request was repeated",
-            Brief::Done { held: false } => {
-                "done, but a condition did not hold; the results were too long to be kept until the request was \
-                 repeated"
+            BriefReply::Refused => "not done; the reason was too long to cache for a retry",
+            BriefReply::Done { succeeded: true } => "done; the results were too long to cache for a retry",
+            BriefReply::Done { succeeded: false } => {
+                "done, but a condition did not hold; the results were too long to cache for a retry"
             }
         })
     }
@@ -295,7 +294,7 @@ const FOUND: u8 = 1;
 const WRITTEN: u8 = 2;
 const DELETED: u8 = 3;
 const NUMBER: u8 = 4;
-const NAMED: u8 = 5;
+const CREATED_KEY: u8 = 5;
 const BRANCH: u8 = 6;
 const GRANTED: u8 = 7;
 const REFRESHED: u8 = 8;
@@ -317,24 +316,24 @@ impl<'a> Reply<'a> {
     }
 }
 
-fn decode_brief(from: &mut Cursor<'_>) -> Option<Brief> {
+fn decode_brief(from: &mut Cursor<'_>) -> Option<BriefReply> {
     match (from.flag()?, from.flag()?) {
-        (true, held) => Some(Brief::Done { held }),
-        (false, false) => Some(Brief::Refused),
+        (true, succeeded) => Some(BriefReply::Done { succeeded }),
+        (false, false) => Some(BriefReply::Refused),
         (false, true) => None,
     }
 }
 
 /// Appends the brief form of a reply.
-pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
-    let (done, held) = match Reply::decode(reply).expect("the store wrote it") {
+pub(super) fn write_brief_reply(reply: &[u8], brief: &mut Vec<u8>) {
+    let (done, succeeded) = match Reply::decode(reply).expect("the store encoded this reply") {
         Reply::Outcomes(outcomes) => {
-            (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { held: false, .. })))
+            (true, !outcomes.iter().any(|outcome| matches!(outcome, OperationReply::Branch { succeeded: false, .. })))
         }
-        Reply::Refused(_) | Reply::Brief(Brief::Refused) => (false, false),
-        Reply::Brief(Brief::Done { held }) => (true, held),
+        Reply::Refused(_) | Reply::Brief(BriefReply::Refused) => (false, false),
+        Reply::Brief(BriefReply::Done { succeeded }) => (true, succeeded),
     };
-    brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(held)]);
+    brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(succeeded)]);
 }
 
 /// Decodes outcomes up to the end of the bytes. `depth` is the number of further nesting levels allowed for branches.
@@ -352,9 +351,9 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationRe
         WRITTEN => OperationReply::Written { previous: decode_list(from)?.items().next() },
         DELETED => OperationReply::Deleted(decode_found(from)?),
         NUMBER => OperationReply::Number(from.u64()?.cast_signed()),
-        NAMED => OperationReply::Named(from.bytes()?),
+        CREATED_KEY => OperationReply::CreatedKey(from.bytes()?),
         BRANCH => OperationReply::Branch {
-            held: from.flag()?,
+            succeeded: from.flag()?,
             outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
         },
         GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
@@ -396,7 +395,13 @@ impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Vec<u8>) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self { out, start, bytes_left: REPLY_MAX, visits_left: REQUEST_VISITED_MAX, deletion_bytes_left: DELETIONS_MAX }
+        Self {
+            out,
+            start,
+            bytes_left: REPLY_MAX,
+            visits_left: REQUEST_VISITED_KEYS_MAX,
+            deletion_bytes_left: DELETION_EVENT_BYTES_MAX,
+        }
     }
 
     /// Discards the reply so far, and writes the reason for a refusal instead.
@@ -419,7 +424,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Charges the event bytes of deletions against the request's limit.
-    pub fn delete(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
+    pub fn charge_deletion(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
         self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
@@ -440,8 +445,8 @@ impl<'a> Writer<'a> {
         push_words(self.out, [number.cast_unsigned()]);
     }
 
-    pub fn named(&mut self, key: &[u8]) {
-        self.out.push(NAMED);
+    pub fn created_key(&mut self, key: &[u8]) {
+        self.out.push(CREATED_KEY);
         push_bytes(self.out, key);
     }
 
@@ -455,8 +460,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a branch of a transaction, with the outcomes that `write` adds.
-    pub fn branch<T>(&mut self, held: bool, write: impl FnOnce(&mut Self) -> T) -> T {
-        self.out.extend_from_slice(&[BRANCH, u8::from(held)]);
+    pub fn branch<T>(&mut self, succeeded: bool, write: impl FnOnce(&mut Self) -> T) -> T {
+        self.out.extend_from_slice(&[BRANCH, u8::from(succeeded)]);
         self.length_prefixed(write)
     }
 

@@ -39,7 +39,7 @@
 mod commands;
 mod parser;
 
-use crate::{Brief, List, Operation, OperationReply, Reply, paging, request};
+use crate::{BriefReply, List, Operation, OperationReply, Reply, paging, request};
 use alloc::{
     borrow::Cow,
     format,
@@ -108,7 +108,7 @@ pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,
         Ok(Reply::Refused(error)) => return Err(format!("error: {error}").into_bytes()),
-        Ok(Reply::Brief(brief @ Brief::Done { .. })) => return Ok(brief.to_string().into_bytes()),
+        Ok(Reply::Brief(brief @ BriefReply::Done { .. })) => return Ok(brief.to_string().into_bytes()),
         Ok(Reply::Brief(brief)) => return Err(format!("error: {brief}").into_bytes()),
         Err(error) => return Err(format!("error: {error}").into_bytes()),
     };

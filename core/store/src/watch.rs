@@ -12,7 +12,7 @@
 use crate::{
     Keys, List, Pair,
     codec::{Codec, Cursor, encode_list, push_bytes, push_words},
-    reply::PAIR_MIN,
+    reply::PAIR_OVERHEAD_BYTES,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use iosdb_core::Revision;
 
 /// The encoded size of a deletion event in bytes, without the previous entry.
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {
-    8 + PAIR_MIN + key.len() + 1 + 4
+    8 + PAIR_OVERHEAD_BYTES + key.len() + 1 + 4
 }
 
 /// The changes that a client wants to see.
@@ -33,7 +33,7 @@ pub struct Watch<'a> {
     pub no_puts: bool,
     /// Leave out deletions.
     pub no_deletes: bool,
-    /// Stay on a member that is partitioned from the leader, and receive its local events.
+    /// Keep watching a member even if it is partitioned from the leader, so its events may lag.
     pub stale: bool,
 }
 

@@ -5,7 +5,7 @@ use iosdb_core::{
     Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
     RamCluster, Revision, Sequence, Span,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
-    service::{Access, Applied, Captured, KeyRange, RequestError, Service},
+    service::{Access, ApplyContext, Captured, KeyRange, RequestError, Service},
     wire::{Encoder, decode_frame},
 };
 
@@ -14,7 +14,7 @@ use iosdb_core::{
 struct Recorder(Vec<String>);
 
 impl Service for Recorder {
-    fn apply(&mut self, at: &Applied, _: &[u8], _: &mut Vec<u8>) {
+    fn apply(&mut self, at: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(at.caller.to_string());
     }
     fn authorize_read(&self, caller: CallerRef<'_>, _: &[u8]) -> Result<(), RequestError> {
@@ -29,7 +29,7 @@ impl Service for Recorder {
     fn revision(&self) -> Revision {
         Revision(0)
     }
-    fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
@@ -62,7 +62,7 @@ fn cluster() -> RamCluster<Recorder> {
 }
 
 fn guest() -> Caller {
-    Caller::at("10.0.0.7:4100".parse().unwrap())
+    Caller::from_address("10.0.0.7:4100".parse().unwrap())
 }
 
 fn ada() -> Caller {
@@ -113,7 +113,7 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
 
 #[test]
 fn client_cannot_claim_user_or_address() {
-    let mut connection = Caller::at("192.0.2.1:9".parse().unwrap());
+    let mut connection = Caller::from_address("192.0.2.1:9".parse().unwrap());
     for claimed in [ada(), Caller::ANONYMOUS] {
         let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();
         let mut request: ClientRequest = decode_frame(&frame.into()).unwrap();

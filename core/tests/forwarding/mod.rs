@@ -6,21 +6,21 @@ use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
     Participant, RamCluster, Revision, Sequence, Span, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
-    service::{Access, Applied, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
+    service::{Access, ApplyContext, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
 };
 
 /// Answers `long` with a reply that exceeds the size limit for the replies of one batch.
 #[derive(Clone, Debug)]
-struct Long;
+struct LongReplyService;
 
-impl Service for Long {
-    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+impl Service for LongReplyService {
+    fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         reply.resize(reply.len() + if request == b"long" { BATCH_REPLY_BYTES_MAX } else { 1 }, 0);
     }
     fn revision(&self) -> Revision {
         Revision(0)
     }
-    fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
@@ -34,7 +34,7 @@ impl Service for Long {
     }
     fn snapshot_end(&mut self) {}
     fn blank(&self) -> Self {
-        Long
+        LongReplyService
     }
     fn restore(&mut self, _: &[u8]) -> bool {
         false
@@ -61,7 +61,7 @@ fn duplicate_of_refused_write_is_not_executed() {
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =
-        RamCluster::formatted(Configuration::new(draft).unwrap(), options, Long, Refusals(Vec::new()));
+        RamCluster::formatted(Configuration::new(draft).unwrap(), options, LongReplyService, Refusals(Vec::new()));
     cluster.start_all();
     assert!(cluster.elect(NodeId(0)));
     let follower = NodeId(1);

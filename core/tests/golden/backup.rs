@@ -18,11 +18,11 @@ pub struct Backup {
 
 impl Backup {
     /// Builds a backup from a given state, instead of copying it from a node.
-    pub fn of(mut state: Machine<Store>, history: &ConfigurationHistory) -> Self {
+    pub fn from_state(mut state: Machine<Store>, history: &ConfigurationHistory) -> Self {
         let mut snapshotter = Snapshotter::begin(&mut state, history);
         let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
         let mut stream = Vec::new();
-        while !snapshotter.is_over() {
+        while !snapshotter.is_finished() {
             stream.extend(snapshotter.block(&mut state, 4096, <[u8]>::to_vec).unwrap_or_default());
         }
         let seal = SnapshotSeal { index, state_hash, block: 4096, length: stream.len() as u64, checksum: 0 };
@@ -65,9 +65,9 @@ pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut service = Store::default();
     service.configure(&cluster.configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, cluster.configuration.session_ttl()));
-    restorer.take(stream).map_err(|_| "the backup is damaged")?;
+    restorer.feed(stream).map_err(|_| "the backup is damaged")?;
     let (state, _) =
-        restorer.finish(snapshot.seal.index, snapshot.seal.state_hash).map_err(|_| "the backup is not whole")?;
+        restorer.finish(snapshot.seal.index, snapshot.seal.state_hash).map_err(|_| "the backup is incomplete")?;
     let random = u64::from(id.0) + 1000;
     let restoration = Restoration::new(id, &cluster.configuration, state, RestoredLeases::Keep, random);
     cluster.replace_disk(id, restoration.ok_or("the revision is too high")?);

@@ -22,9 +22,9 @@ const LOCAL_CLIENT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 pub struct Cluster {
     ram: RamCluster<Store, Transcript, Disk>,
     /// Messages held back until the script releases them.
-    pub held: Vec<Envelope>,
+    pub held_messages: Vec<Envelope>,
     client: ConnectionId,
-    pub tag: u64,
+    pub last_tag: u64,
     pub last_write: Option<ClientRequest>,
     pub backup: Option<Backup>,
 }
@@ -43,7 +43,7 @@ impl DerefMut for Cluster {
     }
 }
 
-/// The outputs of the nodes as text, and what the client and the checks learn from them.
+/// The outputs of the nodes as text, and the state that the client and the checks derive from them.
 #[derive(Default)]
 pub struct Transcript {
     pub ledger: Ledger,
@@ -117,7 +117,7 @@ impl Cluster {
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
         ram.queues_hellos = manual_hello;
-        let mut cluster = Self { ram, held: Vec::new(), client, tag: 0, last_write: None, backup: None };
+        let mut cluster = Self { ram, held_messages: Vec::new(), client, last_tag: 0, last_write: None, backup: None };
         if !manual_hello {
             cluster.ids().iter().try_for_each(|id| cluster.start(id))?;
         }
@@ -154,9 +154,8 @@ impl Cluster {
     /// Formats an empty directory. With `bootstrapped`, the directory is set up to join that running cluster.
     pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
-            Some(bootstrapped) => {
-                journal::format_to_join(id, nonce, &self.configuration, bootstrapped).expect("of this cluster")
-            }
+            Some(bootstrapped) => journal::format_to_join(id, nonce, &self.configuration, bootstrapped)
+                .expect("the bootstrap data belongs to this cluster"),
             None => journal::format(id, DiskNonce(nonce), &self.configuration),
         };
         self.replace_disk(id, actions);
@@ -207,9 +206,9 @@ impl Cluster {
 impl StepObserver for Transcript {
     fn observe(&mut self, step: &NodeStep<'_>) {
         let id = step.node;
-        step.outputs.iter().for_each(|output| self.ledger.learn(output));
+        step.outputs.iter().for_each(|output| self.ledger.record_batches(output));
         for output in step.outputs {
-            let text = self.ledger.rename(&output.to_string());
+            let text = self.ledger.replace_digests(&output.to_string());
             match output {
                 Output::Note(note) => {
                     self.lines.push(format!("{id} {text}"));

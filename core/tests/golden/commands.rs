@@ -5,7 +5,7 @@
 //!                                                with hello=manual it only formats the disks, and with client=local
 //!                                                the client is in the node's own process
 //! quietly COMMAND                                runs a command without output
-//! elect n0                                       n0 becomes the leader, while all other timers stand still
+//! elect n0                                       n0 becomes the leader, while all other timers are paused
 //! register n0 | keep-alive n0 | close n0         opens | refreshes | closes the client's session
 //! put n0 k v | delete n0 k | cas n0 k old new    a write; `&` joins requests that arrive in one loop iteration
 //! put n0 k 40KiB [timeout=2s]                    writes a value of that size, with that client timeout
@@ -68,9 +68,9 @@ use iosdb_store::text;
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
-        cluster.holds_turn = true;
+        cluster.defers_end_of_turn = true;
         let result = joined.iter().try_for_each(|words| run_command(cluster, words));
-        cluster.holds_turn = false;
+        cluster.defers_end_of_turn = false;
         cluster.ids().iter().for_each(|id| cluster.finish_turn(id));
         result?;
     } else {
@@ -95,18 +95,18 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "again" => repeat_write(cluster, node()?, words.get(2).copied()),
         "burst" => burst(cluster, node()?, number(word(2)?)?),
         "full" | "open" => {
-            cluster.connection_event(node()?, |connection| Input::Flow { connection, open: name == "open" });
+            cluster.connection_event(node()?, |connection| Input::FlowControl { connection, open: name == "open" });
             Ok(())
         }
         "hang-up" => {
-            cluster.connection_event(node()?, |connection| Input::Gone { connection });
+            cluster.connection_event(node()?, |connection| Input::ClientClosed { connection });
             Ok(())
         }
         "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &words[1..]),
         "inquire" => inquire(cluster, node()?),
         "transferring" => transferring(cluster, word(1)?),
         "release" => {
-            let held = std::mem::take(&mut cluster.held);
+            let held = std::mem::take(&mut cluster.held_messages);
             cluster.network.extend(held);
             Ok(())
         }
@@ -124,7 +124,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "wake" => {
             let id = node()?;
-            if cluster.wake(id) { Ok(()) } else { Err(format!("{id} is down, or waits for nothing")) }
+            if cluster.wake(id) { Ok(()) } else { Err(format!("{id} is down, or has no deadline")) }
         }
         "cut" => cut(cluster, word(1)?),
         "heal" => {
@@ -135,7 +135,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "forge" => {
             let (from, to) = parse_direction(word(1)?)?;
             let message = forge::message(&words[2..])?;
-            let (from, to) = (from.ok_or("from whom?")?, to.ok_or("to whom?")?);
+            let (from, to) = (from.ok_or("the sender must be one node")?, to.ok_or("the receiver must be one node")?);
             cluster.deliver(Envelope { from, to, message });
             Ok(())
         }
@@ -163,12 +163,12 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         "sync" => {
             let (id, count) = (id()?, words.get(2).map_or(Ok(u64::MAX), |count| number(count))?);
             let done = (0..count).take_while(|_| cluster.sync(id, None)).count();
-            if done == 0 { Err(format!("{id}'s disk has nothing to do")) } else { Ok(()) }
+            if done == 0 { Err(format!("{id}'s disk has no pending operation")) } else { Ok(()) }
         }
         "fail" => {
             let id = id()?;
             let error = if words.get(2) == Some(&"full") { DiskError::Full } else { DiskError::Io };
-            if cluster.sync(id, Some(error)) { Ok(()) } else { Err(format!("{id}'s disk has nothing to do")) }
+            if cluster.sync(id, Some(error)) { Ok(()) } else { Err(format!("{id}'s disk has no pending operation")) }
         }
         "block" | "unblock" => {
             cluster.step(id()?, Input::DiskBlocked { blocked: name == "block" });
@@ -264,8 +264,8 @@ fn parse_direction(word: &str) -> Result<(Option<NodeId>, Option<NodeId>), Strin
 
 fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
-    cluster.tag += 1;
-    let tag = cluster.tag;
+    cluster.last_tag += 1;
+    let tag = cluster.last_tag;
     let session = cluster.observer.session.ok_or("there is no session");
     let request = match name {
         "register" => ClientRequest::new(tag, Body::Register),
@@ -278,8 +278,8 @@ fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
 
 fn transfer(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), String> {
     cluster.node(id)?;
-    cluster.tag += 1;
-    let (tag, to) = (cluster.tag, to.map(parse_node).transpose()?);
+    cluster.last_tag += 1;
+    let (tag, to) = (cluster.last_tag, to.map(parse_node).transpose()?);
     cluster.ask(id, ClientRequest::new(tag, Admin::Transfer { to }));
     Ok(())
 }
@@ -287,7 +287,7 @@ fn transfer(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), S
 fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), String> {
     let (mut edit, mut force) = (Edit::default(), false);
     for word in settings {
-        let bad = || format!("`{word}` is no value");
+        let bad = || format!("`{word}` has an invalid value");
         match word.split_once('=') {
             Some(("window", value)) => edit.settings.push(Setting::Window(number(value)?)),
             Some(("quorum", value)) => edit.settings.push(Setting::Quorum(value.parse().map_err(|_| bad())?)),
@@ -298,7 +298,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
             Some(("add", member)) => _ = edit.add.insert(parse_node(member)?),
             Some(("remove", member)) => _ = edit.remove.insert(parse_node(member)?),
             None if *word == "force" => force = true,
-            _ => return Err(format!("`{word}` changes nothing")),
+            _ => return Err(format!("`{word}` is not a known change")),
         }
     }
     // Scripts test the leader's checks, so the client's checks are skipped.
@@ -315,15 +315,15 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
         }
         edited => edited.map_err(|error| error.to_string())?.ok_or("nothing would change")?,
     };
-    cluster.tag += 1;
-    cluster.ask(id, ClientRequest::new(cluster.tag, Admin::ChangeMembers { change: Box::new(change), force }));
+    cluster.last_tag += 1;
+    cluster.ask(id, ClientRequest::new(cluster.last_tag, Admin::ChangeMembers { change: Box::new(change), force }));
     Ok(())
 }
 
 fn suggest(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
-    cluster.tag += 1;
-    let tag = cluster.tag;
+    cluster.last_tag += 1;
+    let tag = cluster.last_tag;
     cluster.ask(id, ClientRequest::new(tag, Body::Suggest));
     Ok(())
 }
@@ -341,8 +341,8 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
     cluster.observer.ledger.record_request(&payload, line);
     if access == Access::Read {
-        cluster.tag += 1;
-        let tag = cluster.tag;
+        cluster.last_tag += 1;
+        let tag = cluster.last_tag;
         cluster.ask(id, ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }));
         return Ok(());
     }
@@ -370,8 +370,8 @@ fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result
 fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
     let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
-    cluster.tag += 1;
-    let tag = cluster.tag;
+    cluster.last_tag += 1;
+    let tag = cluster.last_tag;
     let request = match mode {
         "get" => ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload }),
         "stale" => ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload }),
@@ -407,7 +407,10 @@ fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 
 fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
     let (peer, to) = parse_direction(link)?;
-    cluster.step(to.ok_or("to whom?")?, Input::Transferring { peer: peer.ok_or("from whom?")? });
+    cluster.step(
+        to.ok_or("the receiver must be one node")?,
+        Input::Transferring { peer: peer.ok_or("the sender must be one node")? },
+    );
     Ok(())
 }
 
@@ -431,13 +434,13 @@ fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> R
 }
 
 fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
-    let (from, to) = parse_direction(words.first().ok_or("on which link?")?)?;
+    let (from, to) = parse_direction(words.first().ok_or("the link is missing")?)?;
     let all = words.last() == Some(&"all");
     let wanted = &words[1..words.len() - usize::from(all)];
     let mut matching = Vec::new();
     for (position, envelope) in cluster.network.iter().enumerate() {
         let link_matches = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
-        let text = cluster.observer.ledger.rename(&envelope.message.to_string());
+        let text = cluster.observer.ledger.replace_digests(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
         let kind_matches = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
         if link_matches && kind_matches && wanted.iter().all(|word| shown.contains(word)) {
@@ -446,16 +449,16 @@ fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result
     }
     matching.truncate(if all { usize::MAX } else { 1 });
     if matching.is_empty() {
-        return Err("no such message is on its way".to_string());
+        return Err("no such message is in transit".to_string());
     }
     let mut found = Vec::new();
     for position in matching.into_iter().rev() {
-        found.insert(0, cluster.network.remove(position).expect("just seen"));
+        found.insert(0, cluster.network.remove(position).expect("the position was just found"));
     }
     for envelope in found {
         match name {
             "deliver" => cluster.deliver(envelope),
-            "hold" => cluster.held.push(envelope),
+            "hold" => cluster.held_messages.push(envelope),
             "duplicate" => {
                 let copy = Envelope { message: envelope.message.clone(), ..envelope };
                 cluster.network.push_front(envelope);
@@ -473,7 +476,7 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut leads = false;
     with_hidden_sends(cluster, |cluster| leads = cluster.elect(id))?;
     if !leads {
-        return Err(format!("{id} does not come to lead"));
+        return Err(format!("{id} does not become the leader"));
     }
     cluster.take_lines();
     Ok(())
@@ -482,7 +485,7 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
     if target.contains('>') {
         let (from, to) = parse_direction(target)?;
-        cluster.cuts.insert((from.ok_or("from whom?")?, to.ok_or("to whom?")?));
+        cluster.cuts.insert((from.ok_or("the sender must be one node")?, to.ok_or("the receiver must be one node")?));
         return Ok(());
     }
     let id = parse_node(target)?;
@@ -493,7 +496,7 @@ fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
 }
 
 fn link(cluster: &mut Cluster, between: &str, up: bool) -> Result<(), String> {
-    let (Some(one), Some(other)) = parse_direction(between)? else { return Err("between which two?".to_string()) };
+    let (Some(one), Some(other)) = parse_direction(between)? else { return Err("a link needs two nodes".to_string()) };
     for (from, to) in [(one, other), (other, one)] {
         if up {
             cluster.cuts.remove(&(from, to));

@@ -16,10 +16,10 @@ names!(NOTES, Note {
     Opened { .. }, Bootstrapped { .. }, Verified { .. }, RefusedLink { .. }, Ignored(..), PreVoteStarted { .. },
     Candidate { .. }, Leading { .. }, WindowOpened { .. }, SteppedDown { .. }, Promised { .. }, Proposed { .. },
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
-    ReadNoted { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },
-    ForwardTaken { .. }, ForwardPlaced { .. }, Widened { .. }, Reassigned { .. }, QuorumReadConfirmed { .. },
+    ReadQueued { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },
+    ForwardQueued { .. }, ForwardProposed { .. }, Widened { .. }, Reassigned { .. }, QuorumReadConfirmed { .. },
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, Restored { .. }, Receiving { .. },
-    Installed { .. }, TransferGivenUp { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseLapsed { .. },
+    Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }
 });

@@ -9,22 +9,22 @@ use iosdb_core::{
 pub struct Disk {
     durable: RamDisk,
     /// The unsynced writes of a process that died. They are readable, but lost if the power fails.
-    cached: Vec<DiskAction>,
+    unsynced_writes: Vec<DiskAction>,
     /// The records in durable writes, with their positions.
     extents: Vec<(FileId, Extent)>,
     /// A copy of the directory, made by the script.
     copy: Option<RamDisk>,
 }
 
-/// Bytes of a record before its payload.
-const RECORD_HEADER: u64 = 96;
-const IDENTITY_SLOT: u64 = 4096;
+const RECORD_HEADER_BYTES: u64 = 96;
+const IDENTITY_SLOT_BYTES: u64 = 4096;
 
 impl InstantDisk for Disk {
     /// The sync of an operation also covers earlier unsynced writes to the same file.
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
-        let (synced, rest): (Vec<_>, Vec<_>) = self.cached.drain(..).partition(|cached| cached.file() == action.file());
-        self.cached = rest;
+        let (synced, rest): (Vec<_>, Vec<_>) =
+            self.unsynced_writes.drain(..).partition(|write| write.file() == action.file());
+        self.unsynced_writes = rest;
         for action in synced {
             self.make_durable(&action);
         }
@@ -34,14 +34,14 @@ impl InstantDisk for Disk {
 
 impl ReadDisk for Disk {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
-        self.readable().files()
+        self.readable_content().files()
     }
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
-        if self.cached.is_empty() {
+        if self.unsynced_writes.is_empty() {
             self.durable.read(file, offset, length)
         } else {
-            self.readable().read(file, offset, length)
+            self.readable_content().read(file, offset, length)
         }
     }
 }
@@ -56,13 +56,13 @@ impl Disk {
 
     /// The process dies. Its unsynced writes stay readable.
     pub fn process_died(&mut self, unsynced: impl IntoIterator<Item = DiskAction>) {
-        self.cached.extend(unsynced);
+        self.unsynced_writes.extend(unsynced);
     }
 
     /// The power fails after the process has died. Unsynced writes are lost; with `torn`, the first half of each
     /// survives.
     pub fn power_lost(&mut self, torn: bool) {
-        let lost = std::mem::take(&mut self.cached);
+        let lost = std::mem::take(&mut self.unsynced_writes);
         for action in lost.into_iter().filter(|_| torn) {
             if let DiskAction::Write { file, writes } = action {
                 let half = writes.into_iter().map(|(offset, bytes)| (offset, bytes.slice(..bytes.len() / 2)));
@@ -72,9 +72,9 @@ impl Disk {
     }
 
     /// The content that a starting node reads.
-    pub fn readable(&self) -> RamDisk {
+    pub fn readable_content(&self) -> RamDisk {
         let mut disk = self.durable.clone();
-        for action in &self.cached {
+        for action in &self.unsynced_writes {
             disk.perform(action);
         }
         disk
@@ -82,14 +82,14 @@ impl Disk {
 
     /// Makes a copy of the directory.
     pub fn copy(&mut self) {
-        self.copy = Some(self.readable());
+        self.copy = Some(self.readable_content());
     }
 
     /// Replaces the directory by the copy. Returns false if there is none.
     pub fn put_back(&mut self) -> bool {
         let Some(copy) = self.copy.clone() else { return false };
         self.durable = copy;
-        self.cached.clear();
+        self.unsynced_writes.clear();
         self.extents.clear();
         true
     }
@@ -105,24 +105,24 @@ impl Disk {
         let is_slot =
             |fact: &Fact| matches!(fact, Fact::Slot { index: found, digest, .. } if *found == index && digest.0 != 0);
         match part {
-            "body" => self.flip_in_newest(is_record, RECORD_HEADER),
+            "body" => self.flip_in_newest(is_record, RECORD_HEADER_BYTES),
             "header" => self.flip_in_newest(is_record, 20),
             "slot" => self.flip_in_newest(is_slot, 20),
             "header+slot" => self.flip_in_newest(is_record, 20).and_then(|()| self.flip_in_newest(is_slot, 20)),
-            _ => Err(format!("a record has a body, a header and a slot, no `{part}`")),
+            _ => Err(format!("a record has a body, a header and a slot, but no `{part}`")),
         }
     }
 
     fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
         let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
-        let Some((file, extent)) = found else { return Err("nothing of that is durable".to_string()) };
+        let Some((file, extent)) = found else { return Err("no such record is durable".to_string()) };
         let (file, offset) = (*file, extent.offset + at);
         self.flip(file, offset)
     }
 
     /// Flips a bit in each of the first `count` identity slots.
     pub fn rot_identity(&mut self, count: u64) -> Result<(), String> {
-        (0..count).try_for_each(|slot| self.flip(FileId::Identity, slot * IDENTITY_SLOT + 20))
+        (0..count).try_for_each(|slot| self.flip(FileId::Identity, slot * IDENTITY_SLOT_BYTES + 20))
     }
 
     /// Flips a bit in the first block of the newest snapshot.
@@ -130,7 +130,7 @@ impl Disk {
         let files = self.durable.files().map_err(|error| error.to_string())?;
         let newest = files.iter().rev().find(|(file, _)| matches!(file, FileId::Snapshot(_)));
         let (file, _) = newest.ok_or("there is no snapshot")?;
-        self.flip(*file, IDENTITY_SLOT + 40)
+        self.flip(*file, IDENTITY_SLOT_BYTES + 40)
     }
 
     fn flip(&mut self, file: FileId, offset: u64) -> Result<(), String> {

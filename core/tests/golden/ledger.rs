@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct Ledger {
     /// The text of each request, by its encoding.
-    lines: BTreeMap<Vec<u8>, String>,
-    names: BTreeMap<Digest, String>,
+    request_lines: BTreeMap<Vec<u8>, String>,
+    batch_names: BTreeMap<Digest, String>,
     /// The cluster's id. It is a hash of the bootstrap data, which scripts should not depend on.
     cluster: Option<ClusterId>,
     proposed: BTreeMap<(View, Index), Digest>,
@@ -16,13 +16,13 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Records a request, so that it can be named in a batch.
+    /// Records a request, so that its text can appear in the name of a batch.
     pub fn record_request(&mut self, payload: &[u8], line: String) {
-        self.lines.insert(payload.to_vec(), line);
+        self.request_lines.insert(payload.to_vec(), line);
     }
 
-    /// Names the batches in an output.
-    pub fn learn(&mut self, output: &Output) {
+    /// Assigns a readable name to each batch in an output.
+    pub fn record_batches(&mut self, output: &Output) {
         let Output::Send { message, .. } = output else { return };
         match message {
             PeerMessage::Hello(hello) => {
@@ -42,11 +42,11 @@ impl Ledger {
     }
 
     fn add_name(&mut self, batch: &Batch) {
-        if self.names.contains_key(&batch.digest()) {
+        if self.batch_names.contains_key(&batch.digest()) {
             return;
         }
         let mut name = match (batch.is_noop(), batch.is_empty()) {
-            _ if batch.is_change() || batch.starts_at().is_some() => batch.to_string(),
+            _ if batch.is_change() || batch.as_start().is_some() => batch.to_string(),
             (true, _) => "noop".to_string(),
             (false, true) => "tick".to_string(),
             (false, false) => {
@@ -54,10 +54,10 @@ impl Ledger {
                 format!("({})", commands.join("; "))
             }
         };
-        while name != "tick" && self.names.values().any(|other| *other == name) {
+        while name != "tick" && self.batch_names.values().any(|other| *other == name) {
             name.push('\'');
         }
-        self.names.insert(batch.digest(), name);
+        self.batch_names.insert(batch.digest(), name);
     }
 
     fn command_text(&self, command: &Command<&[u8]>) -> String {
@@ -65,18 +65,18 @@ impl Ledger {
             Command::Register => "register".to_string(),
             Command::KeepAlive { .. } => "keep-alive".to_string(),
             Command::Close { .. } => "close".to_string(),
-            Command::Request { payload: [], .. } => "a repetition without payload".to_string(),
+            Command::Request { payload: [], .. } => "a retry without payload".to_string(),
             Command::Request { payload, .. } => {
-                self.lines.get(*payload).cloned().unwrap_or_else(|| "a stranger's request".to_string())
+                self.request_lines.get(*payload).cloned().unwrap_or_else(|| "an unknown request".to_string())
             }
         }
     }
 
     /// Replaces digests in `text` by the names of their batches. The state hash is removed, because it would tie every
     /// script to the service's encoding; [`Ledger::check`] compares the batches instead.
-    pub fn rename(&self, text: &str) -> String {
+    pub fn replace_digests(&self, text: &str) -> String {
         let mut text = text.to_string();
-        for (digest, name) in &self.names {
+        for (digest, name) in &self.batch_names {
             let digest = digest.to_string();
             if let Some(at) = text.find(&digest)
                 && text[at + digest.len()..].starts_with('[')
@@ -103,7 +103,7 @@ impl Ledger {
             Note::Proposed { view, index, digest, .. } => {
                 let first = *self.proposed.entry((view, index)).or_insert(digest);
                 if first != digest {
-                    return Err(self.rename(&format!("{view} {index} is proposed {digest} and was {first}")));
+                    return Err(self.replace_digests(&format!("{view} proposes {digest} at {index}, after {first}")));
                 }
             }
             Note::Chosen { index, digest, .. }
@@ -111,7 +111,9 @@ impl Ledger {
             | Note::Applied { index, digest, .. } => {
                 let (first, by) = *self.chosen.entry(index).or_insert((digest, node));
                 if first != digest {
-                    return Err(self.rename(&format!("{node} has {digest} at {index}, {by} has {first}: {note}")));
+                    return Err(
+                        self.replace_digests(&format!("{node} has {digest} at {index}, {by} has {first}: {note}"))
+                    );
                 }
             }
             _ => {}

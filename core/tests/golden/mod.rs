@@ -54,9 +54,9 @@ fn invalid_script_reports_line_and_error() {
         ("Nothing.\n\n> elect n0\n", "line 3: the first command is `cluster`"),
         ("Nothing.\n\n> cluster nodes=3\n> dance n0\n", "line 4: there is no command `dance`"),
         ("Nothing.\n\n> cluster nodes=3\n> put n0\n", "line 4: `put` needs more words"),
-        ("Nothing.\n\n> cluster nodes=3\n> deliver n0>n1 Accept\n", "line 4: no such message is on its way"),
+        ("Nothing.\n\n> cluster nodes=3\n> deliver n0>n1 Accept\n", "line 4: no such message is in transit"),
         ("Nothing.\n\n> cluster nodes=3\n> expect n0 leader\n", "line 4: expected `leader`"),
-        ("> cluster nodes=3\n", "line 1: a script opens with what must happen"),
+        ("> cluster nodes=3\n", "line 1: a script must start with a sentence that describes it"),
     ] {
         let why = script::run(script).expect_err(script);
         assert!(why.contains(expected_error), "{script}: {why}");

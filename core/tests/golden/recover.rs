@@ -12,7 +12,7 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         return Err(format!("{id} is up"));
     }
     let disk = &mut cluster.member(id)?.disk;
-    let sealed = journal::seal(&mut disk.readable(), None);
+    let sealed = journal::seal(&mut disk.readable_content(), None);
     let line = match sealed {
         Ok(Some(action)) => {
             disk.perform(&action);
@@ -36,7 +36,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         let id = parse_node(word)?;
         let service = Store::default();
-        let disk = &mut cluster.member(id)?.disk.readable();
+        let disk = &mut cluster.member(id)?.disk.readable_content();
         let survivor = SurvivingDisk::read(&cluster.configuration, &cluster.options, service, disk);
         if let Err(why) = recovery.add(survivor.map_err(|error| error.to_string())?) {
             cluster.show(format!("{id} does not count: {why}"));
@@ -45,12 +45,12 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     execute(cluster, &mut recovery);
     let missing = recovery.missing();
     if !lost.is_empty() {
-        recovery.give_up(lost);
+        recovery.declare_lost(lost);
         cluster.show(format!("without {lost}:"));
         execute(cluster, &mut recovery);
     }
     match recovery.finish() {
-        Ok((state, history)) => cluster.backup = Some(Backup::of(state, &history)),
+        Ok((state, history)) => cluster.backup = Some(Backup::from_state(state, &history)),
         Err(why) => cluster.show(format!("no state: {why}")),
     }
     if !missing.is_empty() {
@@ -61,10 +61,10 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
 
 fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
     while let Some((index, digest)) = recovery.execute_next() {
-        let text = cluster.observer.ledger.rename(&format!("{index} {digest}"));
+        let text = cluster.observer.ledger.replace_digests(&format!("{index} {digest}"));
         cluster.show(text);
     }
     let last = recovery.state().map_or(Index::ZERO, |state| state.applied());
-    let verdict = if recovery.is_whole() { "nothing acknowledged is missing" } else { "more may be missing" };
+    let verdict = if recovery.is_complete() { "nothing acknowledged is missing" } else { "more may be missing" };
     cluster.show(format!("up to {last}: {verdict}"));
 }

@@ -12,7 +12,7 @@ pub fn run(text: &str) -> Result<String, String> {
             continue;
         }
         if position == 0 && (line.is_empty() || line.starts_with(['>', '#'])) {
-            return Err("line 1: a script opens with what must happen, in a sentence".to_string());
+            return Err("line 1: a script must start with a sentence that describes it".to_string());
         }
         output.push_str(line);
         output.push('\n');

@@ -39,7 +39,7 @@ pub fn directory(level: u32) -> String {
 }
 
 fn text(mut disk: RamDisk) -> String {
-    const ROW: usize = 48;
+    const ROW_BYTES: usize = 48;
     let mut text = String::new();
     for (file, size) in disk.files().unwrap() {
         text += &match file {
@@ -48,9 +48,11 @@ fn text(mut disk: RamDisk) -> String {
             _ => format!("file identity {size}\n"),
         };
         let bytes = disk.read(file, 0, size as usize).unwrap();
-        for (row, bytes) in bytes.chunks(ROW).enumerate().filter(|(_, bytes)| **bytes != [0; ROW][..bytes.len()]) {
+        for (row, bytes) in
+            bytes.chunks(ROW_BYTES).enumerate().filter(|(_, bytes)| **bytes != [0; ROW_BYTES][..bytes.len()])
+        {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            text += &format!("at {} {hex}\n", row * ROW);
+            text += &format!("at {} {hex}\n", row * ROW_BYTES);
         }
     }
     text

@@ -43,7 +43,7 @@ pub fn finish(store: &Store, worker: &str, job: &[u8]) -> Result<bool, StoreErro
     Ok(store.commit(&done)?.succeeded)
 }
 
-#[allow(dead_code, reason = "a test calls the rest")]
+#[allow(dead_code, reason = "a test includes this file and does not call `main`")]
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let worker = arguments.next().ok_or("give the name of a worker, and addresses of members")?;

@@ -19,22 +19,23 @@ pub fn draw(store: &Store) -> Result<i64, StoreError> {
     }
 }
 
-/// Each of four threads draws `each` tickets.
-pub fn run(addresses: &[String], each: usize) -> Result<BTreeSet<i64>, Box<dyn Error>> {
+/// Each of four threads draws `tickets_per_thread` tickets.
+pub fn run(addresses: &[String], tickets_per_thread: usize) -> Result<BTreeSet<i64>, Box<dyn Error>> {
     let store = Store::new(addresses, Duration::from_secs(10))?;
     let drawn = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..4).map(|_| scope.spawn(|| (0..each).map(|_| draw(&store)).collect::<Result<Vec<_>, _>>())).collect();
+        let threads: Vec<_> = (0..4)
+            .map(|_| scope.spawn(|| (0..tickets_per_thread).map(|_| draw(&store)).collect::<Result<Vec<_>, _>>()))
+            .collect();
         let drawn = threads.into_iter().map(|thread| thread.join().expect("no thread panics"));
         drawn.collect::<Result<Vec<_>, _>>()
     })?;
     store.close();
     let (count, tickets) = (drawn.iter().flatten().count(), drawn.into_iter().flatten().collect::<BTreeSet<_>>());
-    assert_eq!(count, tickets.len(), "a number came twice");
+    assert_eq!(count, tickets.len(), "a number was drawn twice");
     Ok(tickets)
 }
 
-#[allow(dead_code, reason = "a test calls the rest")]
+#[allow(dead_code, reason = "a test includes this file and does not call `main`")]
 fn main() -> Result<(), Box<dyn Error>> {
     let addresses: Vec<String> = std::env::args().skip(1).collect();
     let tickets = run(&addresses, 25)?;

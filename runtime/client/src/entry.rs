@@ -1,4 +1,4 @@
-//! The types in which a store returns keys and leases. They own their bytes.
+//! The result types for keys and leases. They own their bytes.
 
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Found, Pair};
@@ -59,7 +59,7 @@ impl Value {
         String::from_utf8_lossy(&self.bytes)
     }
 
-    pub(crate) fn of(pair: Pair<'_>) -> Self {
+    pub(crate) fn from_pair(pair: Pair<'_>) -> Self {
         let Pair { value, metadata, .. } = pair;
         let (created, modified) = (metadata.created, metadata.modified);
         Self { bytes: value.to_vec(), created, modified, version: metadata.version, lease: metadata.lease }
@@ -77,5 +77,5 @@ pub(crate) fn entries(found: &Found<'_>) -> impl Iterator<Item = Entry> {
 }
 
 pub(crate) fn entry(pair: Pair<'_>) -> Entry {
-    (pair.key.to_vec(), Value::of(pair))
+    (pair.key.to_vec(), Value::from_pair(pair))
 }

@@ -1,7 +1,7 @@
 //! The errors of a store, and whether the failed request took effect.
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
-use iosdb_store::{Brief, ExecutionError};
+use iosdb_store::{BriefReply, ExecutionError};
 use std::{fmt, io};
 
 /// The reason why a call has failed. [`StoreError::effect`] says whether it is safe to retry.
@@ -19,7 +19,7 @@ pub enum StoreError {
     /// A lock, a permit, leadership or a lease was not obtained. The text gives the reason.
     NotObtained(String),
     /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
-    Lost,
+    LeadershipLost,
     /// The operating system denied the client a resource, such as a thread.
     Io(io::Error),
     /// The request was sent, but its answer did not arrive.
@@ -29,7 +29,7 @@ pub enum StoreError {
     /// The answer does not match the request: the cluster replicates a service other than the store.
     UnexpectedReply,
     /// The first reply was lost, and was too long for the cluster to cache. The retry got only this summary.
-    ReplyLost(Brief),
+    ReplyLost(BriefReply),
 }
 
 /// What a failed call has done to the store.
@@ -54,9 +54,9 @@ impl StoreError {
             | Self::Invalid(_)
             | Self::NotObtained(_)
             | Self::Io(_)
-            | Self::ReplyLost(Brief::Refused) => Effect::NotDone,
-            Self::ReplyLost(Brief::Done { .. }) => Effect::Done,
-            Self::Unknown(_) | Self::Lost | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
+            | Self::ReplyLost(BriefReply::Refused) => Effect::NotDone,
+            Self::ReplyLost(BriefReply::Done { .. }) => Effect::Done,
+            Self::Unknown(_) | Self::LeadershipLost | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
         }
     }
 
@@ -71,7 +71,7 @@ impl fmt::Display for StoreError {
             Self::Refused(why) => write!(f, "not done: {why}"),
             Self::Invalid(why) => write!(f, "not done: {why}"),
             Self::NotObtained(why) => write!(f, "not obtained: {why}"),
-            Self::Lost => f.write_str("the lock or the leadership is lost, and another client may have it"),
+            Self::LeadershipLost => f.write_str("the lock or the leadership is lost, and another client may have it"),
             Self::Io(error) => write!(f, "not done: {error}"),
             Self::Unknown(why) => write!(f, "outcome unknown: {why}"),
             Self::Stopped => f.write_str("outcome unknown: the client's background thread has failed"),

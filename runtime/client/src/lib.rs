@@ -33,7 +33,7 @@
 pub mod asynchronous;
 // The blocking store runs the futures of this module, so it is compiled even without the feature `tokio`.
 #[cfg(not(any(feature = "tokio", doc)))]
-#[allow(dead_code, unused_imports, reason = "its guards replace a few methods of the async ones")]
+#[allow(dead_code, unused_imports, reason = "the blocking guards do not use every async method")]
 mod asynchronous;
 mod blocking;
 pub mod driver;
@@ -53,8 +53,8 @@ pub use iosdb_core::{
     message::Refusal,
 };
 pub use iosdb_store::{
-    Brief, ExecutionError, Relation,
+    BriefReply, ExecutionError, Relation,
     recipes::{Fence, Leader},
 };
-pub use operator::{ChangeError, Changed, Operator};
+pub use operator::{ChangeError, EditOutcome, Operator};
 pub use transaction::{Committed, Compare, Operation, OperationResult, Transaction};

@@ -28,10 +28,11 @@ struct State<T> {
 struct WaiterId(u64);
 
 /// The waiter id reserved for streams, which wait through [`Monitor::poll`].
-const STREAM: WaiterId = WaiterId(0);
+const STREAM_WAITER: WaiterId = WaiterId(0);
 
 pub fn monitor<T>(value: T) -> (Publisher<T>, Monitor<T>) {
-    let state = Arc::new(Mutex::new(State { value, is_closed: false, wakers: BTreeMap::new(), last_waiter: STREAM }));
+    let state =
+        Arc::new(Mutex::new(State { value, is_closed: false, wakers: BTreeMap::new(), last_waiter: STREAM_WAITER }));
     (Publisher(Monitor(state.clone())), Monitor(state))
 }
 
@@ -57,7 +58,7 @@ impl<T> Monitor<T> {
 
     /// Like [`Monitor::wait`], for a stream that owns the monitor.
     pub fn poll<R>(&mut self, context: &Context<'_>, check: impl FnOnce(&mut T) -> Option<R>) -> Poll<Option<R>> {
-        self.poll_as(STREAM, context, check)
+        self.poll_as(STREAM_WAITER, context, check)
     }
 
     fn poll_as<R>(

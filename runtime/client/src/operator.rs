@@ -42,7 +42,7 @@ impl std::error::Error for ChangeError {}
 
 /// The cluster before and after an edit. The two rosters are equal if there was nothing to do.
 #[derive(Clone, Debug)]
-pub struct Changed {
+pub struct EditOutcome {
     pub before: Roster,
     pub after: Roster,
 }
@@ -119,7 +119,7 @@ impl Operator {
     /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
     /// a new disk that is still catching up, or an election in progress. With `force`, the new quorums are allowed to
     /// depend on a new disk.
-    pub fn change(&mut self, edit: &Edit, force: bool) -> Result<Changed, ChangeError> {
+    pub fn change(&mut self, edit: &Edit, force: bool) -> Result<EditOutcome, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
     }
 
@@ -130,7 +130,7 @@ impl Operator {
         edit: &Edit,
         force: bool,
         check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
-    ) -> Result<Changed, ChangeError> {
+    ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
         let mut initial: Option<Roster> = None;
@@ -142,11 +142,11 @@ impl Operator {
                 _ if !is_from_leader(&roster) => {
                     ChangeError::Unreachable([&self.errors[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
                 }
-                Ok(None) => return Ok(Changed { before: roster.clone(), after: roster }),
+                Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
                 Ok(Some(change)) => {
                     check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::NotDone)?;
                     match self.propose(&roster, &change, force) {
-                        Ok(()) => return Ok(Changed { before: before.clone(), after: self.await_epoch(&change)? }),
+                        Ok(()) => return Ok(EditOutcome { before: before.clone(), after: self.await_epoch(&change)? }),
                         Err(why) => ChangeError::NotDone(why),
                     }
                 }
@@ -164,7 +164,7 @@ impl Operator {
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
         match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
         {
-            Ok(ClientResponse::Refused { refusal, .. }) if refusal.never_queued() => Err(refusal.to_string()),
+            Ok(ClientResponse::Refused { refusal, .. }) if refusal.was_never_proposed() => Err(refusal.to_string()),
             Err(AskError::NotDelivered(error)) => Err(format!("{} cannot be reached: {error}", roster.node)),
             Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
         }

@@ -76,30 +76,30 @@ impl Compare {
 
     /// Compares the key's value byte by byte. The condition fails if the key does not exist.
     pub fn value(key: impl AsRef<[u8]>, relation: Relation, value: impl AsRef<[u8]>) -> Self {
-        Self::of(key.as_ref(), relation, Target::Value(value.as_ref()))
+        Self::new(key.as_ref(), relation, Target::Value(value.as_ref()))
     }
 
     /// Compares the number of writes since the key was created.
     pub fn version(key: impl AsRef<[u8]>, relation: Relation, version: u64) -> Self {
-        Self::of(key.as_ref(), relation, Target::Version(version))
+        Self::new(key.as_ref(), relation, Target::Version(version))
     }
 
     /// Compares the revision at which the key was created.
     pub fn created(key: impl AsRef<[u8]>, relation: Relation, revision: Revision) -> Self {
-        Self::of(key.as_ref(), relation, Target::Created(revision))
+        Self::new(key.as_ref(), relation, Target::Created(revision))
     }
 
     /// Compares the revision of the key's last write.
     pub fn modified(key: impl AsRef<[u8]>, relation: Relation, revision: Revision) -> Self {
-        Self::of(key.as_ref(), relation, Target::Modified(revision))
+        Self::new(key.as_ref(), relation, Target::Modified(revision))
     }
 
     /// Compares the lease that the key is attached to.
     pub fn lease(key: impl AsRef<[u8]>, relation: Relation, lease: LeaseId) -> Self {
-        Self::of(key.as_ref(), relation, Target::Lease(lease))
+        Self::new(key.as_ref(), relation, Target::Lease(lease))
     }
 
-    fn of(key: &[u8], relation: Relation, target: Target<'_>) -> Self {
+    fn new(key: &[u8], relation: Relation, target: Target<'_>) -> Self {
         store::Compare { keys: Keys::One(key), relation, target }.into()
     }
 }
@@ -215,8 +215,8 @@ impl Committed {
     }
 
     /// Returns `None` if the outcome is not that of a transaction.
-    pub(crate) fn of(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
-        let OperationReply::Branch { held, outcomes } = outcome else { return None };
+    pub(crate) fn from_reply(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
+        let OperationReply::Branch { succeeded, outcomes } = outcome else { return None };
         let to_result = |outcome: &OperationReply<'_>| {
             Some(match outcome {
                 OperationReply::Found(found) => OperationResult::Found(entries(found).collect()),
@@ -225,11 +225,11 @@ impl Committed {
                     OperationResult::Deleted { count: found.count, previous: entries(found).collect() }
                 }
                 OperationReply::Number(sum) => OperationResult::Number(*sum),
-                OperationReply::Named(key) => OperationResult::Created(key.to_vec()),
+                OperationReply::CreatedKey(key) => OperationResult::Created(key.to_vec()),
                 OperationReply::Done => OperationResult::Written { previous: None },
-                other => OperationResult::Nested(Self::of(revision, other)?),
+                other => OperationResult::Nested(Self::from_reply(revision, other)?),
             })
         };
-        Some(Self { succeeded: *held, revision, results: outcomes.iter().map(to_result).collect::<Option<_>>()? })
+        Some(Self { succeeded: *succeeded, revision, results: outcomes.iter().map(to_result).collect::<Option<_>>()? })
     }
 }

@@ -5,7 +5,7 @@ use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
     ClusterId, Index, NodeId, Revision, SessionId, Span,
     client::{ClientOptions, Outcome},
-    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterFacts, Refusal, RequestKey},
+    message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey},
     service::Access,
     wire::{Encoder, FrameReader, SmallPayloads},
 };
@@ -61,7 +61,7 @@ impl Peer {
     fn handle(&mut self, request: ClientRequest) {
         match request {
             ClientRequest { tag, body: Body::Members, .. } => {
-                let cluster = Some(ClusterFacts { id: self.cluster, members: 1, quorum: 1 });
+                let cluster = Some(ClusterInfo { id: self.cluster, members: 1, quorum: 1 });
                 self.send(&ClientResponse::Members { tag, node: NodeId(0), cluster, members: BTreeMap::new() });
             }
             ClientRequest { tag, body: Body::Register, .. } => {
@@ -148,7 +148,7 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     });
     let outcome = outcome.unwrap();
     assert_eq!(pending, [outcome.operation]);
-    assert!(matches!(outcome.outcome, Outcome::Done { .. }) && outcome.tries >= 2, "{outcome:?}");
+    assert!(matches!(outcome.outcome, Outcome::Done { .. }) && outcome.attempts >= 2, "{outcome:?}");
 }
 
 #[test]

@@ -19,10 +19,10 @@ use http::uri::Authority;
 use std::ops::Range;
 
 /// Length of the connection preface, which precedes the first frame.
-const PREFACE: usize = 24;
-const FRAME_HEAD: usize = 9;
-/// Maximum length of a frame. Longer frames are invalid, because this server never raises the limit.
-const FRAME_MAX: usize = 16 << 10;
+const PREFACE_LENGTH: usize = 24;
+const FRAME_HEADER_LENGTH: usize = 9;
+/// Maximum length of a frame's payload. Longer frames are invalid, because this server never raises the limit.
+const PAYLOAD_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const PADDED: u8 = 0x8;
@@ -43,39 +43,39 @@ const HUFFMAN: [(u32, u32, &[u8]); 5] = [
 
 /// Filters the received bytes of one connection.
 #[derive(Debug)]
-pub(crate) struct Filter {
+pub(crate) struct AuthorityFilter {
     /// How many of the next bytes pass through unchanged.
-    passthrough: usize,
+    passthrough_bytes: usize,
     /// The received part of an incomplete frame.
     frame: BytesMut,
     has_reset: bool,
 }
 
-impl Default for Filter {
+impl Default for AuthorityFilter {
     fn default() -> Self {
-        Self { passthrough: PREFACE, frame: BytesMut::new(), has_reset: false }
+        Self { passthrough_bytes: PREFACE_LENGTH, frame: BytesMut::new(), has_reset: false }
     }
 }
 
-impl Filter {
+impl AuthorityFilter {
     /// Appends received bytes to `out`.
-    pub fn pass(&mut self, mut bytes: &[u8], out: &mut BytesMut) {
+    pub fn process(&mut self, mut bytes: &[u8], out: &mut BytesMut) {
         while !bytes.is_empty() {
-            if self.passthrough > 0 {
-                let (passthrough, rest) = bytes.split_at(self.passthrough.min(bytes.len()));
-                out.extend_from_slice(passthrough);
-                self.passthrough -= passthrough.len();
+            if self.passthrough_bytes > 0 {
+                let (unchanged, rest) = bytes.split_at(self.passthrough_bytes.min(bytes.len()));
+                out.extend_from_slice(unchanged);
+                self.passthrough_bytes -= unchanged.len();
                 bytes = rest;
                 continue;
             }
-            let missing = self.frame_length().unwrap_or(FRAME_HEAD) - self.frame.len();
+            let missing = self.frame_length().unwrap_or(FRAME_HEADER_LENGTH) - self.frame.len();
             let (part, rest) = bytes.split_at(missing.min(bytes.len()));
             self.frame.extend_from_slice(part);
             bytes = rest;
             let Some(length) = self.frame_length() else { continue };
             let kind = self.frame[3];
-            if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEAD + FRAME_MAX {
-                self.passthrough = length - self.frame.len();
+            if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEADER_LENGTH + PAYLOAD_MAX {
+                self.passthrough_bytes = length - self.frame.len();
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();
             } else if self.frame.len() == length {
@@ -97,8 +97,8 @@ impl Filter {
 
     /// The length of the frame including its header, once the header has arrived.
     fn frame_length(&self) -> Option<usize> {
-        let [a, b, c, ..] = *self.frame.first_chunk::<FRAME_HEAD>()?;
-        Some(FRAME_HEAD + u32::from_be_bytes([0, a, b, c]) as usize)
+        let [a, b, c, ..] = *self.frame.first_chunk::<FRAME_HEADER_LENGTH>()?;
+        Some(FRAME_HEADER_LENGTH + u32::from_be_bytes([0, a, b, c]) as usize)
     }
 }
 
@@ -107,7 +107,7 @@ fn replace_authority(frame: &[u8], out: &mut BytesMut) {
     let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
         return out.extend_from_slice(frame);
     };
-    let length = frame.len() - FRAME_HEAD - value.len() + REPLACEMENT.len();
+    let length = frame.len() - FRAME_HEADER_LENGTH - value.len() + REPLACEMENT.len();
     out.extend_from_slice(&(length as u32).to_be_bytes()[1..]);
     out.put(&frame[3..value.start]);
     out.put(&REPLACEMENT[..]);
@@ -141,7 +141,7 @@ fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
 /// The position of the header block in a frame.
 fn header_block(frame: &[u8]) -> Option<Range<usize>> {
     let flags = frame[4];
-    let (mut start, mut end) = (FRAME_HEAD, frame.len());
+    let (mut start, mut end) = (FRAME_HEADER_LENGTH, frame.len());
     if flags & PADDED != 0 {
         end = end.checked_sub(usize::from(*frame.get(start)?))?;
         start += 1;
@@ -216,8 +216,8 @@ mod tests {
     /// The output of the filter, which must not depend on how the input is split.
     fn filtered(bytes: &[u8]) -> Vec<u8> {
         let results = (1..=bytes.len()).map(|length| {
-            let (mut filter, mut out) = (Filter::default(), BytesMut::new());
-            bytes.chunks(length).for_each(|piece| filter.pass(piece, &mut out));
+            let (mut filter, mut out) = (AuthorityFilter::default(), BytesMut::new());
+            bytes.chunks(length).for_each(|piece| filter.process(piece, &mut out));
             out.to_vec()
         });
         let mut results: Vec<Vec<u8>> = results.collect();
@@ -251,7 +251,7 @@ mod tests {
         let example = b"\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
         assert_eq!(huffman_decoded(&example[1..]).unwrap(), b"www.example.com");
         for value in [&b"\x0a[::1]:2379"[..], example] {
-            let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, 0, &[&[0x41], value].concat())].concat();
+            let bytes = [&[b'x'; PREFACE_LENGTH][..], &frame(HEADERS, 0, &[&[0x41], value].concat())].concat();
             assert_eq!(filtered(&bytes), bytes);
         }
         let url = b"\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
@@ -264,7 +264,7 @@ mod tests {
         let blocks: [&[u8]; 5] = [b"", &[0x41], &[0x41, 0], &[0x41, 0x7f, 0xff, 0xff, 0xff], &[0x41, 9, b'a']];
         for header_block in blocks {
             for flags in [0, PADDED, PRIORITY] {
-                let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, flags, header_block)].concat();
+                let bytes = [&[b'x'; PREFACE_LENGTH][..], &frame(HEADERS, flags, header_block)].concat();
                 assert_eq!(filtered(&bytes), bytes, "{header_block:?}");
             }
         }

@@ -1,4 +1,4 @@
-//! Protects data from other sites' pages. Any program that can connect to this port may use it. But a web page
+//! Protects against attacks through browsers. Any program that can connect to this port may use it. But a web page
 //! can also make its visitor's browser connect, from inside the network. So requests from pages of other sites may
 //! neither read nor write data.
 //!
@@ -20,11 +20,11 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 /// Host names by which browsers may address this member, besides `localhost` and IP addresses.
 #[derive(Clone, Default, Debug)]
-pub struct Names(BTreeSet<String>);
+pub struct AllowedHosts(BTreeSet<String>);
 
-impl Names {
+impl AllowedHosts {
     /// Takes the names from addresses of the form `host:port`.
-    pub fn of<'a>(addresses: impl Iterator<Item = &'a String>) -> Self {
+    pub fn from_addresses<'a>(addresses: impl Iterator<Item = &'a String>) -> Self {
         Self(addresses.map(|address| host_name(address)).collect())
     }
 
@@ -66,13 +66,13 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
 }
 
 /// Refuses a request for data that a browser sent for a page of another site. The error is the reason.
-pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(), String> {
+pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Access) -> Result<(), String> {
     if !is_from_browser(request) {
         return Ok(());
     }
     let headers = request.headers();
     let host = host_of(request);
-    if !names.contains(host) {
+    if !allowed_hosts.contains(host) {
         let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
                    name is yours, use it in an address of this member in ios.toml";
         return Err(format!("a browser asks for {host:?}, which {why}"));
@@ -85,7 +85,7 @@ pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(
     }
     if access == Access::Write && !has_origin_header(request) {
         let hint = if request.method() == Method::GET { "; send it with POST" } else { "" };
-        return Err(format!("a browser must say for which page it writes{hint}"));
+        return Err(format!("a write from a browser needs an Origin, Referer or Sec-Fetch-Site header{hint}"));
     }
     Ok(())
 }
@@ -109,14 +109,15 @@ mod tests {
 
     /// Whether a read and a write are permitted.
     fn permitted(method: &str, headers: &str) -> (bool, bool) {
-        let names = Names::of(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
+        let allowed_hosts =
+            AllowedHosts::from_addresses(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
         let mut request = Request::builder().method(method).uri("/keys/a");
         for line in headers.lines() {
             let (name, value) = line.split_once(": ").unwrap();
             request = request.header(name, value);
         }
         let request = request.body(()).unwrap();
-        let check = |access| check(&request, &names, access).is_ok();
+        let check = |access| check(&request, &allowed_hosts, access).is_ok();
         (check(Access::Read), check(Access::Write))
     }
 

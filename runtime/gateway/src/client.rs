@@ -5,9 +5,9 @@
 //! reply.
 
 use crate::{
-    error::{COMPACTED, COMPRESSED, Code},
-    grpc::{self, PREFIX},
-    transport::{Closed, Pipe},
+    error::{COMPACTED, Code, UNEXPECTED_COMPRESSION},
+    grpc::{self, PREFIX_LENGTH},
+    transport::{CloseReason, Pipe},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use h2::{
@@ -52,7 +52,7 @@ impl CallError {
     }
 
     /// The error for a lost connection.
-    pub fn lost(why: impl fmt::Display) -> Self {
+    pub fn unavailable(why: impl fmt::Display) -> Self {
         Self::new(Code::Unavailable, why)
     }
 
@@ -62,7 +62,7 @@ impl CallError {
     }
 
     /// Whether the error means that the server is unavailable, regardless of the request.
-    pub fn is_lost(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         self.code == Code::Unavailable
     }
 
@@ -102,7 +102,7 @@ impl Client {
                 .handshake(pipe.clone()),
         );
         let Poll::Ready(Ok((sender, connection))) = handshake.as_mut().poll(&mut context()) else {
-            unreachable!("the greeting does not wait for the server, and fits into the pipe")
+            unreachable!("the preface does not wait for the server, and fits into the pipe")
         };
         Self { pipe, connection, sender, url: url.to_owned() }
     }
@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// Makes all possible progress without blocking. An error means that the connection is lost.
-    pub fn advance(&mut self) -> Result<(), Closed> {
+    pub fn advance(&mut self) -> Result<(), CloseReason> {
         match Pin::new(&mut self.connection).poll(&mut context()) {
             Poll::Pending => Ok(()),
             Poll::Ready(Ok(())) => Err("the server has closed the connection".to_owned()),
@@ -130,14 +130,14 @@ impl Client {
     pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<ClientCall>, CallError> {
         match self.sender.poll_ready(&mut context()) {
             Poll::Pending => return Ok(None),
-            Poll::Ready(ready) => ready.map_err(CallError::lost)?,
+            Poll::Ready(ready) => ready.map_err(CallError::unavailable)?,
         }
         let mut request = Request::post(format!("{}{path}", self.url));
         for (name, value) in [("te", "trailers"), (CONTENT_TYPE.as_str(), "application/grpc")].iter().chain(headers) {
             request = request.header(*name, *value);
         }
         let request = request.body(()).map_err(|error| CallError::new(Code::InvalidArgument, error))?;
-        let (response, sender) = self.sender.send_request(request, false).map_err(CallError::lost)?;
+        let (response, sender) = self.sender.send_request(request, false).map_err(CallError::unavailable)?;
         let (head, buffer) = (HeaderMap::new(), BytesMut::new());
         Ok(Some(ClientCall { sender, response: Some(response), head, body: None, buffer, end: None }))
     }
@@ -193,10 +193,10 @@ impl ClientCall {
         let length = length.map_err(|error| CallError::new(error.code, error.text))?;
         let Some(length) = length.filter(|length| *length <= self.buffer.len()) else { return Ok(None) };
         if grpc::is_compressed(&self.buffer) {
-            return Err(CallError::new(COMPRESSED.code, COMPRESSED.text));
+            return Err(CallError::new(UNEXPECTED_COMPRESSION.code, UNEXPECTED_COMPRESSION.text));
         }
         let mut message = self.buffer.split_to(length);
-        message.advance(PREFIX);
+        message.advance(PREFIX_LENGTH);
         Ok(Some(message))
     }
 
@@ -209,24 +209,24 @@ impl ClientCall {
                     let (head, body) = response.into_parts();
                     (self.head, self.body) = (head.headers, Some(body));
                 }
-                Err(error) => self.end = Some(Err(CallError::lost(error))),
+                Err(error) => self.end = Some(Err(CallError::unavailable(error))),
             }
             self.response = None;
             return Poll::Ready(());
         }
-        let body = self.body.as_mut().expect("it follows the headers");
+        let body = self.body.as_mut().expect("the body follows the headers");
         match std::task::ready!(body.poll_data(context)) {
             Some(Ok(data)) => {
                 // An error means that the call has ended, which the next poll reports.
                 let _ = body.flow_control().release_capacity(data.len());
                 self.buffer.extend_from_slice(&data);
             }
-            Some(Err(error)) => self.end = Some(Err(CallError::lost(error))),
+            Some(Err(error)) => self.end = Some(Err(CallError::unavailable(error))),
             None => {
                 let trailers = std::task::ready!(body.poll_trailers(context));
                 self.end = Some(match trailers {
                     Ok(trailers) => result_from_trailers(trailers.as_ref().unwrap_or(&self.head)),
-                    Err(error) => Err(CallError::lost(error)),
+                    Err(error) => Err(CallError::unavailable(error)),
                 });
             }
         }
@@ -240,14 +240,15 @@ fn result_from_trailers(headers: &HeaderMap) -> Result<(), CallError> {
     let code = header("grpc-status").and_then(|code| code.parse().ok());
     match code {
         Some(OK) => Ok(()),
-        Some(code) => {
-            Err(CallError { code: Code::from_number(code), text: decoded(header("grpc-message").unwrap_or_default()) })
-        }
+        Some(code) => Err(CallError {
+            code: Code::from_number(code),
+            text: decode_grpc_message(header("grpc-message").unwrap_or_default()),
+        }),
         None => Err(CallError::new(Code::Unknown, "the server does not speak gRPC")),
     }
 }
 
 /// Decodes `grpc-message`. Text with an invalid encoding is returned unchanged.
-fn decoded(text: &str) -> String {
+fn decode_grpc_message(text: &str) -> String {
     grpc::percent_decoded(text).map_or(text.to_owned(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
 }

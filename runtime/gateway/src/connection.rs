@@ -1,11 +1,11 @@
 //! A client connection. Its first bytes determine whether it speaks HTTP/2 or HTTP/1.1.
 
 use crate::{
-    browsers::Names,
+    browsers::AllowedHosts,
     exchange::{BODY_MAX, MONITORING_BODY_MAX},
     http1::Http1Connection,
     http2::Http2Connection,
-    transport::{Closed, Event, Protocol, RECEIVE_TIMEOUT},
+    transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
 use iosdb_core::{Caller, Time};
@@ -36,23 +36,23 @@ pub(crate) struct Connection {
     pub memory: usize,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
-    names: Rc<Names>,
+    allowed_hosts: Rc<AllowedHosts>,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
-    has_ended: bool,
+    has_input_ended: bool,
     protocol: Option<Box<dyn Protocol>>,
 }
 
 impl Connection {
-    pub fn new(names: Rc<Names>) -> Self {
+    pub fn new(allowed_hosts: Rc<AllowedHosts>) -> Self {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
             memory: 0,
             opened_at: None,
-            names,
+            allowed_hosts,
             first_bytes: BytesMut::new(),
-            has_ended: false,
+            has_input_ended: false,
             protocol: None,
         }
     }
@@ -62,7 +62,6 @@ impl Connection {
         self.protocol.as_deref()
     }
 
-    /// The mutable form of [`Connection::protocol`].
     pub fn protocol_mut(&mut self) -> Option<&mut (dyn Protocol + 'static)> {
         self.protocol.as_deref_mut()
     }
@@ -77,26 +76,26 @@ impl Connection {
 
     /// Records that the client has half-closed the connection.
     pub fn end_of_input(&mut self) {
-        self.has_ended = true;
+        self.has_input_ended = true;
         if let Some(protocol) = &mut self.protocol {
             protocol.end_of_input();
         }
     }
 
     /// Whether the client has begun to send the HTTP/2 preface, and has received no response yet.
-    pub fn begins_http2(&self) -> bool {
+    pub fn has_pending_http2_preface(&self) -> bool {
         self.first_bytes.starts_with(HTTP2_PREFIX)
     }
 
     /// Makes all possible progress without blocking.
-    pub fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
+    pub fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
         let opened_at = *self.opened_at.get_or_insert(now);
         if self.protocol.is_none() {
             self.protocol = self.detect_protocol(opened_at);
         }
         match &mut self.protocol {
             Some(protocol) => protocol.advance(now, events),
-            None if self.has_ended => Err("closed by the client".to_owned()),
+            None if self.has_input_ended => Err("closed by the client".to_owned()),
             None => Ok(()),
         }
     }
@@ -109,12 +108,12 @@ impl Connection {
         }
         let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { BODY_MAX };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            Box::new(Http2Connection::new(opened_at, self.names.clone(), body_max))
+            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
         } else {
-            Box::new(Http1Connection::new(opened_at, self.names.clone(), body_max))
+            Box::new(Http1Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
         };
         protocol.receive(&std::mem::take(&mut self.first_bytes));
-        if self.has_ended {
+        if self.has_input_ended {
             protocol.end_of_input();
         }
         Some(protocol)

@@ -24,21 +24,21 @@ impl Error {
         Self { code, text: Cow::Borrowed(text) }
     }
 
-    pub fn with(code: Code, text: impl Into<String>) -> Self {
+    pub fn with_text(code: Code, text: impl Into<String>) -> Self {
         Self { code, text: Cow::Owned(text.into()) }
     }
 
     pub fn reply_too_long(limit: usize) -> Self {
         let limit = limit >> 20;
-        Self::with(
+        Self::with_text(
             ResourceExhausted,
-            format!("the reply has more than {limit} MiB; read fewer keys at once, by a limit"),
+            format!("the reply has more than {limit} MiB; set a limit to read fewer keys at once"),
         )
     }
 
     /// The error for a message with more than `limit` bytes.
-    pub fn too_long(length: usize, limit: usize) -> Self {
-        Self::with(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
+    pub fn message_too_long(length: usize, limit: usize) -> Self {
+        Self::with_text(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) const TOO_MANY_OPERATIONS: Error =
     Error::new(InvalidArgument, "etcdserver: too many operations in txn request");
 pub(crate) const DUPLICATE_KEY: Error = Error::new(InvalidArgument, "etcdserver: duplicate key given in txn request");
 pub(crate) const BAD_SORT: Error = Error::new(InvalidArgument, "etcdserver: invalid sort option");
-pub(crate) const TOO_LARGE: Error = Error::new(InvalidArgument, "etcdserver: request is too large");
+pub(crate) const REQUEST_TOO_LARGE: Error = Error::new(InvalidArgument, "etcdserver: request is too large");
 pub(crate) const COMPACTED: Error = Error::new(OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 pub(crate) const FUTURE_REVISION: Error =
     Error::new(OutOfRange, "etcdserver: mvcc: required revision is a future revision");
@@ -72,27 +72,29 @@ pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server st
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
-pub(crate) const NO_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
+pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client");
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
 pub(crate) const UNKNOWN_SERVICE: Error = Error::new(NotFound, "unknown service");
-pub(crate) const NO_PATH: Error = Error::new(NotFound, "Not Found");
-pub(crate) const NO_HOST: Error = Error::new(InvalidArgument, "an HTTP/1.1 request must have exactly one Host header");
-pub(crate) const NO_POST: Error = Error::new(Unimplemented, "Method Not Allowed");
+pub(crate) const PATH_NOT_FOUND: Error = Error::new(NotFound, "Not Found");
+pub(crate) const BAD_HOST_HEADER: Error =
+    Error::new(InvalidArgument, "an HTTP/1.1 request must have exactly one Host header");
+pub(crate) const METHOD_NOT_ALLOWED: Error = Error::new(Unimplemented, "Method Not Allowed");
 pub(crate) const MEMBER_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: member not found");
 pub(crate) const PEER_URL_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: Peer URLs already exists");
 pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserver: given member URLs are invalid");
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
-pub(crate) const AT_LEARNER: Error = Error::new(Unavailable, "etcdserver: rpc not supported for learner");
+pub(crate) const NOT_SUPPORTED_FOR_LEARNER: Error =
+    Error::new(Unavailable, "etcdserver: rpc not supported for learner");
 pub(crate) const BAD_MESSAGE: Error = Error::new(Code::Internal, "the message cannot be decoded");
-pub(crate) const NO_MESSAGE: Error = Error::new(Code::Internal, "the call has no request");
-pub(crate) const COMPRESSED: Error =
+pub(crate) const MISSING_REQUEST: Error = Error::new(Code::Internal, "the call has no request");
+pub(crate) const UNEXPECTED_COMPRESSION: Error =
     Error::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding");
-pub(crate) const INCOMPLETE_MESSAGE: Error = Error::new(Code::Internal, "the call ends within a message");
+pub(crate) const INCOMPLETE_MESSAGE: Error = Error::new(Code::Internal, "the call ends in the middle of a message");
 pub(crate) const SNAPSHOT_REPLACED: Error =
     Error::new(Unavailable, "a newer snapshot has replaced this one before all of it was read; try again");
-pub(crate) const UNEXPECTED: Error = Error::new(Code::Internal, "the store's answer does not fit the request");
+pub(crate) const UNEXPECTED_REPLY: Error = Error::new(Code::Internal, "the store's reply does not match the request");
 
 impl From<ExecutionError> for Error {
     fn from(error: ExecutionError) -> Self {
@@ -103,9 +105,9 @@ impl From<ExecutionError> for Error {
             ExecutionError::LeaseExists(_) => LEASE_EXISTS,
             ExecutionError::Compacted(_) => COMPACTED,
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
-            ExecutionError::TooLarge => TOO_LARGE,
+            ExecutionError::TooLarge => REQUEST_TOO_LARGE,
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
-                Error::with(Code::Internal, error.to_string())
+                Error::with_text(Code::Internal, error.to_string())
             }
         }
     }
@@ -116,13 +118,13 @@ impl From<Refusal> for Error {
         match refusal {
             Refusal::NotLeader { .. } | Refusal::NotReady => NO_LEADER,
             Refusal::Overloaded { .. } => TOO_MANY_REQUESTS,
-            Refusal::TooLarge { .. } => TOO_LARGE,
+            Refusal::TooLarge { .. } => REQUEST_TOO_LARGE,
             Refusal::Full { .. } | Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
             Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Refusal::Compacted { .. } => COMPACTED,
             Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
-            Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with(InvalidArgument, refusal.to_string()),
-            Refusal::NoTransfer(_) | Refusal::NoChange(_) => Error::with(FailedPrecondition, refusal.to_string()),
+            Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with_text(InvalidArgument, refusal.to_string()),
+            Refusal::NoTransfer(_) | Refusal::NoChange(_) => Error::with_text(FailedPrecondition, refusal.to_string()),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! A request to the JSON gateway becomes a call. The driver answers all other requests.
 
 use crate::{
-    browsers::{self, Names},
+    browsers::{self, AllowedHosts},
     error::{self, Code, Error},
     json::{self, Method},
     transport::Event,
@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 /// Largest body of a request. In JSON, a message can be a third larger than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
 /// Largest body of a request at the monitoring address. No request there needs a body, but a small body is accepted, so
-/// that a misdirected call gets an error that names the right address.
+/// that a misdirected call gets an error that points to the right address.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
@@ -44,7 +44,7 @@ pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
 pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
-    has_begun: bool,
+    has_queued_head: bool,
     /// Parts of the body, each with the protobuf length of the message that it carries.
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
@@ -58,11 +58,17 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// Starts to serve a complete request.
-    pub fn serve(&mut self, stream: u32, request: Request<Bytes>, names: &Names, events: &mut Vec<Event>) {
+    pub fn serve(
+        &mut self,
+        stream: u32,
+        request: Request<Bytes>,
+        allowed_hosts: &AllowedHosts,
+        events: &mut Vec<Event>,
+    ) {
         let Some(method) = json::find(request.uri()) else {
             return events.push(Event::Request { stream, request });
         };
-        match decode(method, &request, names) {
+        match decode(method, &request, allowed_hosts) {
             Ok((method, messages)) => {
                 self.call = Some((method, Bytes::new()));
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
@@ -89,29 +95,30 @@ impl Exchange {
 
     /// Refuses a request whose body is longer than `max`.
     pub fn refuse_long_body(&mut self, max: usize) {
-        let why = Error::with(Code::InvalidArgument, format!("a body may have at most {max} bytes"));
+        let why = Error::with_text(Code::InvalidArgument, format!("a body may have at most {max} bytes"));
         self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
     }
 
     /// Refuses a request with more than [`HEADER_COUNT_MAX`] headers.
     pub fn refuse_many_headers(&mut self) {
-        let why = Error::with(Code::InvalidArgument, format!("a request may have at most {HEADER_COUNT_MAX} headers"));
+        let why =
+            Error::with_text(Code::InvalidArgument, format!("a request may have at most {HEADER_COUNT_MAX} headers"));
         self.respond(refusal(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &why));
     }
 
     /// Responds with a whole body.
     pub fn respond(&mut self, response: Response<Bytes>) {
         let (head, body) = response.into_parts();
-        self.length = (!self.has_begun).then_some(body.len());
-        self.begin(Response::from_parts(head, ()));
+        self.length = (!self.has_queued_head).then_some(body.len());
+        self.queue_head(Response::from_parts(head, ()));
         self.parts.push_back((body, 0));
         self.is_complete = true;
     }
 
-    /// Sends the head of the response, unless it was sent before.
-    fn begin(&mut self, head: Response<()>) {
-        if !self.has_begun {
-            (self.head, self.has_begun) = (Some(head), true);
+    /// Queues the head of the response, unless it was queued before.
+    fn queue_head(&mut self, head: Response<()>) {
+        if !self.has_queued_head {
+            (self.head, self.has_queued_head) = (Some(head), true);
         }
     }
 
@@ -126,7 +133,7 @@ impl Exchange {
         let (mut line, length) = (b"{\"result\":".to_vec(), message.len());
         method.encode(message, &mut line);
         line.extend_from_slice(b"}\n");
-        self.begin(response(StatusCode::OK, Bytes::new()).map(drop));
+        self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
         self.parts.push_back((line.into(), length));
     }
 
@@ -139,7 +146,7 @@ impl Exchange {
         };
         match result {
             Ok(()) if method.is_server_streaming => {
-                self.begin(response(StatusCode::OK, Bytes::new()).map(drop));
+                self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
                 self.is_complete = true;
             }
             Ok(()) => {
@@ -159,16 +166,16 @@ impl Exchange {
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,
-    names: &Names,
+    allowed_hosts: &AllowedHosts,
 ) -> Result<(&'static Method, Vec<Bytes>), Response<Bytes>> {
     let method = method.map_err(|why| refusal(StatusCode::NOT_FOUND, &why))?;
     if request.method() != http::Method::POST {
-        let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, &error::NO_POST);
+        let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, &error::METHOD_NOT_ALLOWED);
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return Err(response);
     }
-    let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with(Code::PermissionDenied, why));
-    browsers::check(request, names, Access::Write).map_err(refuse)?;
+    let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
+    browsers::check(request, allowed_hosts, Access::Write).map_err(refuse)?;
     let messages = method.decode(request.body()).map_err(|why| refusal(why.code.http_status(), &why))?;
     Ok((method, messages))
 }

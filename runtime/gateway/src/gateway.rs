@@ -1,7 +1,7 @@
 //! Ties connections, calls and services together, and accounts for their memory.
 
 use crate::{
-    browsers::Names,
+    browsers::AllowedHosts,
     calls::{CallEvent, CallOutput, Calls},
     connection::{Connection, Scope},
     error,
@@ -27,20 +27,20 @@ use std::{
 
 /// Maximum bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver
 /// reads in one turn does not bound this work.
-const DECOMPRESSED_PER_TURN: usize = 4 << 20;
+const DECOMPRESSED_BYTES_PER_TURN: usize = 4 << 20;
 
 /// Limits for all clients together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
-    pub calls: usize,
+    pub calls_max: usize,
     /// Maximum bytes of one reply. The driver limits the total of all replies: see [`Gateway::memory`].
-    pub reply: usize,
+    pub reply_bytes_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { calls: 1 << 16, reply: 128 << 20 }
+        Self { calls_max: 1 << 16, reply_bytes_max: 128 << 20 }
     }
 }
 
@@ -60,29 +60,28 @@ pub struct HttpRequest {
 /// [`Gateway::take_unsent`] returns.
 pub struct Gateway {
     limits: Limits,
-    names: Rc<Names>,
+    allowed_hosts: Rc<AllowedHosts>,
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
-    active: BTreeSet<ConnectionId>,
-    unsent: BTreeSet<ConnectionId>,
-    /// Connections with compressed messages.
-    compressed: BTreeSet<ConnectionId>,
-    /// The round-robin position in `compressed`.
-    decompress_next: ConnectionId,
+    active_connections: BTreeSet<ConnectionId>,
+    connections_with_output: BTreeSet<ConnectionId>,
+    connections_to_decompress: BTreeSet<ConnectionId>,
+    /// The round-robin position in `connections_to_decompress`.
+    decompress_cursor: ConnectionId,
     /// The sum of [`Connection::memory`].
-    memory: usize,
-    closed: Vec<(ConnectionId, String)>,
+    connection_memory: usize,
+    closed_connections: Vec<(ConnectionId, String)>,
     calls: Calls,
     shared_replies: SharedReplies,
-    stream_of: BTreeMap<CallId, StreamId>,
-    call_of: BTreeMap<StreamId, CallId>,
+    stream_by_call: BTreeMap<CallId, StreamId>,
+    call_by_stream: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
     /// Requests that have no response yet, whether or not the driver has taken them.
-    unanswered: BTreeSet<StreamId>,
+    unanswered_requests: BTreeSet<StreamId>,
     /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
-    busy: BTreeMap<ConnectionId, usize>,
-    responses: BTreeMap<u16, u64>,
+    in_flight_counts: BTreeMap<ConnectionId, usize>,
+    response_counts: BTreeMap<u16, u64>,
     refused_calls: u64,
 }
 
@@ -91,30 +90,30 @@ impl Gateway {
     pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
             limits,
-            names: Rc::default(),
+            allowed_hosts: Rc::default(),
             connections: BTreeMap::new(),
-            active: BTreeSet::new(),
-            unsent: BTreeSet::new(),
-            compressed: BTreeSet::new(),
-            decompress_next: ConnectionId(0),
-            memory: 0,
-            closed: Vec::new(),
-            calls: Calls::new(scheme, limits.reply, seed),
+            active_connections: BTreeSet::new(),
+            connections_with_output: BTreeSet::new(),
+            connections_to_decompress: BTreeSet::new(),
+            decompress_cursor: ConnectionId(0),
+            connection_memory: 0,
+            closed_connections: Vec::new(),
+            calls: Calls::new(scheme, limits.reply_bytes_max, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
-            stream_of: BTreeMap::new(),
-            call_of: BTreeMap::new(),
+            stream_by_call: BTreeMap::new(),
+            call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
-            unanswered: BTreeSet::new(),
-            busy: BTreeMap::new(),
-            responses: BTreeMap::new(),
+            unanswered_requests: BTreeSet::new(),
+            in_flight_counts: BTreeMap::new(),
+            response_counts: BTreeMap::new(),
             refused_calls: 0,
         }
     }
 
-    /// Lets browsers address this member by `names`.
-    pub fn with_names(self, names: Names) -> Self {
-        Self { names: Rc::new(names), ..self }
+    /// Lets browsers address this member by `allowed_hosts`.
+    pub fn with_allowed_hosts(self, allowed_hosts: AllowedHosts) -> Self {
+        Self { allowed_hosts: Rc::new(allowed_hosts), ..self }
     }
 
     /// Reports this version of etcd to clients.
@@ -123,16 +122,16 @@ impl Gateway {
         self
     }
 
-    pub fn names(&self) -> &Names {
-        &self.names
+    pub fn allowed_hosts(&self) -> &AllowedHosts {
+        &self.allowed_hosts
     }
 
     // ---- Connections.
 
-    /// Adds a new connection. Its number must not have been used before.
+    /// Adds a new connection. Its id must not have been used before.
     pub fn connect(&mut self, connection: ConnectionId) {
-        self.connections.insert(connection, Connection::new(self.names.clone()));
-        self.active.insert(connection);
+        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone()));
+        self.active_connections.insert(connection);
     }
 
     /// Restricts which requests a connection may make from now on, or lifts a restriction.
@@ -168,13 +167,13 @@ impl Gateway {
     pub fn receive(&mut self, connection: ConnectionId, bytes: &[u8]) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.receive(bytes);
-            self.active.insert(connection);
+            self.active_connections.insert(connection);
         }
     }
 
     pub fn disconnect(&mut self, connection: ConnectionId) {
         if let Some(closed) = self.connections.remove(&connection) {
-            self.memory -= closed.memory;
+            self.connection_memory -= closed.memory;
             self.cancel_all(connection);
         }
     }
@@ -188,7 +187,7 @@ impl Gateway {
     pub fn end_of_input(&mut self, connection: ConnectionId) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.end_of_input();
-            self.active.insert(connection);
+            self.active_connections.insert(connection);
         }
     }
 
@@ -202,7 +201,7 @@ impl Gateway {
     pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
         let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
         if is_retiring {
-            self.active.insert(connection);
+            self.active_connections.insert(connection);
         }
         is_retiring
     }
@@ -222,12 +221,12 @@ impl Gateway {
 
     /// Whether a connection has a call or request in flight.
     pub fn is_busy(&self, connection: ConnectionId) -> bool {
-        self.busy.contains_key(&connection)
+        self.in_flight_counts.contains_key(&connection)
     }
 
     /// Whether a connection has a call in flight.
     pub fn has_call(&self, connection: ConnectionId) -> bool {
-        self.call_of.range(StreamId::all_of(connection)).next().is_some()
+        self.call_by_stream.range(StreamId::all_of(connection)).next().is_some()
     }
 
     /// Number of open connections.
@@ -237,12 +236,12 @@ impl Gateway {
 
     /// Number of open watches at the member.
     pub fn watches(&self) -> usize {
-        self.calls.watches()
+        self.calls.watch_count()
     }
 
     /// Number of non-gRPC responses, by HTTP status.
     pub fn responses(&self) -> &BTreeMap<u16, u64> {
-        &self.responses
+        &self.response_counts
     }
 
     /// Number of calls refused for overload, by the gateway or by the cluster.
@@ -253,13 +252,13 @@ impl Gateway {
     /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver enforces the limit by closing
     /// connections.
     pub fn memory(&self) -> usize {
-        self.memory + self.calls.memory()
+        self.connection_memory + self.calls.memory()
     }
 
     /// The share of each connection in [`Gateway::memory`].
     pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
         let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
-        for (call, stream) in &self.stream_of {
+        for (call, stream) in &self.stream_by_call {
             *shares.entry(stream.connection).or_default() += self.calls.memory_of(*call);
         }
         shares
@@ -274,11 +273,11 @@ impl Gateway {
     pub fn respond_to(&mut self, id: HttpRequestId, response: Response<Bytes>) {
         match id.0 {
             HttpOrigin::ReadinessCheck(check) => self.calls.readiness_checked(check, response.status().is_success()),
-            HttpOrigin::Client(stream) if self.unanswered.remove(&stream) => {
-                self.decrement_busy(stream.connection);
+            HttpOrigin::Client(stream) if self.unanswered_requests.remove(&stream) => {
+                self.decrement_in_flight(stream.connection);
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
                     protocol.respond(stream.number, response);
-                    self.active.insert(stream.connection);
+                    self.active_connections.insert(stream.connection);
                 }
             }
             HttpOrigin::Client(_) => {}
@@ -306,28 +305,28 @@ impl Gateway {
 
     /// Takes the set of connections that have output to send.
     pub fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
-        std::mem::take(&mut self.unsent)
+        std::mem::take(&mut self.connections_with_output)
     }
 
     /// Bytes to send. If the output buffer was full, more may follow in the next turn.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
         let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
         if output.len() >= OUTPUT_MAX {
-            self.active.insert(connection);
+            self.active_connections.insert(connection);
         }
         output
     }
 
     /// Connections that the gateway has closed, with the reasons.
     pub fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {
-        std::mem::take(&mut self.closed)
+        std::mem::take(&mut self.closed_connections)
     }
 
     // ---- The cluster.
 
     /// Whether [`Gateway::turn`] has pending work.
     pub fn is_active(&self) -> bool {
-        !self.active.is_empty() || !self.compressed.is_empty() || self.calls.is_ready()
+        !self.active_connections.is_empty() || !self.connections_to_decompress.is_empty() || self.calls.is_ready()
     }
 
     /// When [`Gateway::turn`] is due even if nothing arrives.
@@ -354,21 +353,21 @@ impl Gateway {
     /// Makes all possible progress on all connections and calls.
     pub fn turn(&mut self, now: Time, member: MemberStatus) {
         self.calls.update(now, member);
-        self.turn_without_member(now);
+        self.turn_while_starting(now);
     }
 
     /// Like [`Gateway::turn`], but while the member is starting. Calls are refused, and HTTP/2 connections are closed.
-    pub fn turn_without_member(&mut self, now: Time) {
-        let mut budget = DECOMPRESSED_PER_TURN;
+    pub fn turn_while_starting(&mut self, now: Time) {
+        let mut budget = DECOMPRESSED_BYTES_PER_TURN;
         loop {
             self.decompress(&mut budget);
             self.calls.run();
             self.deliver_outputs();
-            let active = std::mem::take(&mut self.active);
-            if active.is_empty() {
+            let active_connections = std::mem::take(&mut self.active_connections);
+            if active_connections.is_empty() {
                 break;
             }
-            for connection in active {
+            for connection in active_connections {
                 self.advance(now, connection);
             }
         }
@@ -377,15 +376,20 @@ impl Gateway {
     /// Delivers compressed messages, round-robin over the connections, until `budget` is used up.
     fn decompress(&mut self, budget: &mut usize) {
         while *budget > 0
-            && let Some(number) = self.compressed.range(self.decompress_next..).chain(&self.compressed).next().copied()
+            && let Some(number) = self
+                .connections_to_decompress
+                .range(self.decompress_cursor..)
+                .chain(&self.connections_to_decompress)
+                .next()
+                .copied()
         {
-            self.compressed.remove(&number);
-            self.decompress_next = ConnectionId(number.0 + 1);
+            self.connections_to_decompress.remove(&number);
+            self.decompress_cursor = ConnectionId(number.0 + 1);
             let Some(protocol) = self.protocol_mut(number) else { continue };
             let mut events = Vec::new();
             protocol.decompress(budget, &mut events);
             events.into_iter().for_each(|event| self.handle(number, event));
-            self.active.insert(number);
+            self.active_connections.insert(number);
         }
     }
 
@@ -399,7 +403,7 @@ impl Gateway {
                 self.advance(now, connection);
             }
         }
-        self.active.clear();
+        self.active_connections.clear();
     }
 
     fn advance(&mut self, now: Time, number: ConnectionId) {
@@ -407,16 +411,17 @@ impl Gateway {
         let mut events = Vec::new();
         // Do not answer the preface while starting: a gRPC client would then send calls here, and such a client does
         // not retry a refused write.
-        let is_premature =
-            connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
+        let is_premature = connection.has_pending_http2_preface()
+            && !self.calls.has_member_started()
+            && connection.scope != Scope::Monitoring;
         let result =
             if is_premature { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
-            self.compressed.insert(number);
+            self.connections_to_decompress.insert(number);
         }
         let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
-        self.memory = self.memory - std::mem::replace(&mut connection.memory, memory) + memory;
-        self.unsent.insert(number);
+        self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
+        self.connections_with_output.insert(number);
         for event in events {
             self.handle(number, event);
         }
@@ -427,33 +432,33 @@ impl Gateway {
 
     /// Closes a connection once its remaining output is sent.
     fn close(&mut self, connection: ConnectionId, why: String) {
-        self.closed.push((connection, why));
+        self.closed_connections.push((connection, why));
         self.cancel_all(connection);
     }
 
     fn cancel_all(&mut self, connection: ConnectionId) {
-        let calls = self.call_of.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
-        let streams = calls.chain(self.unanswered.range(StreamId::all_of(connection)));
+        let calls = self.call_by_stream.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
+        let streams = calls.chain(self.unanswered_requests.range(StreamId::all_of(connection)));
         for stream in streams.copied().collect::<Vec<_>>() {
             self.cancel(stream);
         }
     }
 
     fn cancel(&mut self, stream: StreamId) {
-        if let Some(call) = self.call_of.get(&stream).copied() {
+        if let Some(call) = self.call_by_stream.get(&stream).copied() {
             self.detach(call);
             self.calls.cancel(call);
-        } else if self.unanswered.remove(&stream) {
-            self.decrement_busy(stream.connection);
+        } else if self.unanswered_requests.remove(&stream) {
+            self.decrement_in_flight(stream.connection);
         }
     }
 
     /// Records that one call or request of a connection has ended.
-    fn decrement_busy(&mut self, connection: ConnectionId) {
-        if let Some(count) = self.busy.get_mut(&connection) {
+    fn decrement_in_flight(&mut self, connection: ConnectionId) {
+        if let Some(count) = self.in_flight_counts.get_mut(&connection) {
             *count -= 1;
             if *count == 0 {
-                self.busy.remove(&connection);
+                self.in_flight_counts.remove(&connection);
             }
         }
     }
@@ -468,15 +473,15 @@ impl Gateway {
             Event::Message { stream, message } => self.deliver(id(stream), CallEvent::Message(message)),
             Event::End { stream } => self.deliver(id(stream), CallEvent::EndOfMessages),
             Event::Cancel { stream } => self.cancel(id(stream)),
-            Event::Taken { stream, bytes } => {
-                if let Some(call) = self.call_of.get(&id(stream)) {
-                    self.calls.taken(*call, bytes);
+            Event::ReplyConsumed { stream, bytes } => {
+                if let Some(call) = self.call_by_stream.get(&id(stream)) {
+                    self.calls.replies_consumed(*call, bytes);
                 }
             }
             Event::Request { stream, request } => {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
-                *self.busy.entry(connection).or_default() += 1;
-                self.unanswered.insert(id(stream));
+                *self.in_flight_counts.entry(connection).or_default() += 1;
+                self.unanswered_requests.insert(id(stream));
                 self.requests.push(HttpRequest {
                     id: HttpRequestId(HttpOrigin::Client(id(stream))),
                     scope: self.scope(connection),
@@ -484,12 +489,12 @@ impl Gateway {
                     request,
                 });
             }
-            Event::Responded(status) => *self.responses.entry(status.as_u16()).or_default() += 1,
+            Event::Responded(status) => *self.response_counts.entry(status.as_u16()).or_default() += 1,
         }
     }
 
     fn deliver(&mut self, stream: StreamId, event: CallEvent) {
-        if let Some(call) = self.call_of.get(&stream) {
+        if let Some(call) = self.call_by_stream.get(&stream) {
             self.calls.deliver(*call, event);
         }
     }
@@ -499,15 +504,15 @@ impl Gateway {
         let scope = self.scope(stream.connection);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.calls.len() >= self.limits.calls || (scope == Scope::Surplus && !is_probe()) {
+        } else if self.calls.len() >= self.limits.calls_max || (scope == Scope::Surplus && !is_probe()) {
             error::TOO_MANY_REQUESTS
-        } else if !self.calls.has_member() || (needs_leader && !self.calls.has_leader()) {
+        } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
         } else if let Some(serve) = services::find(path) {
             let call = self.calls.start(caller, needs_leader, serve);
-            self.stream_of.insert(call, stream);
-            self.call_of.insert(stream, call);
-            *self.busy.entry(stream.connection).or_default() += 1;
+            self.stream_by_call.insert(call, stream);
+            self.call_by_stream.insert(stream, call);
+            *self.in_flight_counts.entry(stream.connection).or_default() += 1;
             return;
         } else {
             services::refusal(path)
@@ -519,7 +524,7 @@ impl Gateway {
         self.refused_calls += u64::from(result == Err(error::TOO_MANY_REQUESTS));
         if let Some(protocol) = self.protocol_mut(stream.connection) {
             protocol.finish(stream.number, result);
-            self.active.insert(stream.connection);
+            self.active_connections.insert(stream.connection);
         }
     }
 
@@ -527,10 +532,12 @@ impl Gateway {
         for output in self.calls.take_outputs() {
             match output {
                 CallOutput::Message(call, message) => {
-                    let Some(StreamId { connection, number }) = self.stream_of.get(&call).copied() else { continue };
+                    let Some(StreamId { connection, number }) = self.stream_by_call.get(&call).copied() else {
+                        continue;
+                    };
                     if let Some(protocol) = self.connections.get_mut(&connection).and_then(Connection::protocol_mut) {
                         protocol.send(number, message, &mut self.shared_replies);
-                        self.active.insert(connection);
+                        self.active_connections.insert(connection);
                     }
                 }
                 CallOutput::End(call, result) => {
@@ -554,9 +561,9 @@ impl Gateway {
 
     /// Detaches a call from its stream.
     fn detach(&mut self, call: CallId) -> Option<StreamId> {
-        let stream = self.stream_of.remove(&call)?;
-        self.call_of.remove(&stream);
-        self.decrement_busy(stream.connection);
+        let stream = self.stream_by_call.remove(&call)?;
+        self.call_by_stream.remove(&stream);
+        self.decrement_in_flight(stream.connection);
         Some(stream)
     }
 }

@@ -5,9 +5,9 @@ use flate2::bufread::GzDecoder;
 use std::io::Read;
 
 /// The size in bytes of the prefix before each message: a compression flag, and the length.
-pub(crate) const PREFIX: usize = 5;
+pub(crate) const PREFIX_LENGTH: usize = 5;
 
-pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
+pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX_LENGTH] {
     let length = u32::try_from(message.len()).expect("messages are bounded below 4 GiB");
     let [a, b, c, d] = length.to_be_bytes();
     [0, a, b, c, d]
@@ -16,12 +16,12 @@ pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
 /// The length of the first message in `data`, prefix included, once the prefix has arrived. Fails if the message has
 /// more than `limit` bytes.
 pub(crate) fn message_length(data: &[u8], limit: usize) -> Result<Option<usize>, Error> {
-    let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX>() else { return Ok(None) };
+    let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX_LENGTH>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     match flag {
         2.. => Err(error::BAD_MESSAGE),
-        _ if length > limit => Err(Error::too_long(length, limit)),
-        _ => Ok(Some(PREFIX + length)),
+        _ if length > limit => Err(Error::message_too_long(length, limit)),
+        _ => Ok(Some(PREFIX_LENGTH + length)),
     }
 }
 
@@ -39,9 +39,11 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
         Ok(length) if length <= limit => Ok(()),
         Ok(_) => {
             let text = format!("grpc: received message after decompression larger than max {limit}");
-            Err(Error::with(Code::ResourceExhausted, text))
+            Err(Error::with_text(Code::ResourceExhausted, text))
         }
-        Err(why) => Err(Error::with(Code::Internal, format!("grpc: failed to decompress the received message: {why}"))),
+        Err(why) => {
+            Err(Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {why}")))
+        }
     }
 }
 

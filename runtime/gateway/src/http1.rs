@@ -4,11 +4,11 @@
 //! to have a response. Requests on one connection are served one after the other.
 
 use crate::{
-    browsers::Names,
+    browsers::AllowedHosts,
     error::{self, Error},
     exchange::{Exchange, head_bytes, refusal},
     shared_replies::SharedReplies,
-    transport::{Closed, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
+    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::Bytes;
 use http::{
@@ -34,7 +34,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-const HEAD_MAX: usize = 16 << 10;
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may be idle between two requests.
 const IDLE_TIMEOUT: Span = Span::secs(60);
 
@@ -53,7 +53,7 @@ struct CurrentRequest {
     /// The status of the response, until it is reported as an event.
     status: Option<StatusCode>,
     /// Bytes of reply messages that were sent since the last event.
-    taken: usize,
+    sent_bytes: usize,
     is_serving: bool,
 }
 
@@ -118,7 +118,7 @@ impl Body for ResponseBody {
         let mut current = self.0.borrow_mut();
         match current.exchange.parts.pop_front() {
             Some((part, length)) => {
-                current.taken += length;
+                current.sent_bytes += length;
                 Poll::Ready(Some(Ok(Frame::data(part))))
             }
             None if current.exchange.is_complete => Poll::Ready(None),
@@ -164,35 +164,35 @@ pub(crate) struct Http1Connection {
     pipe: Pipe,
     http: http1::Connection<Pipe, Handler>,
     current: Rc<RefCell<CurrentRequest>>,
-    woken: Arc<WakeFlag>,
-    names: Rc<Names>,
+    wake_flag: Arc<WakeFlag>,
+    allowed_hosts: Rc<AllowedHosts>,
     phase: RequestPhase,
-    since: Time,
+    phase_started_at: Time,
     /// A request has begun to arrive.
-    has_begun: bool,
+    has_request_begun: bool,
     is_closed: bool,
 }
 
 impl Http1Connection {
-    pub fn new(since: Time, names: Rc<Names>, body_max: usize) -> Self {
+    pub fn new(phase_started_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
         let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
         let http = http1::Builder::new()
             .half_close(true)
             .title_case_headers(true)
-            .max_header_size(HEAD_MAX)
+            .max_header_size(HEAD_BYTES_MAX)
             // `hyper` never shrinks its buffers. So it reads in small pieces, and does not copy responses.
-            .max_buf_size(2 * HEAD_MAX)
+            .max_buf_size(2 * HEAD_BYTES_MAX)
             .writev(true)
             .serve_connection(pipe.clone(), Handler(current.clone(), body_max));
         Self {
             pipe,
             http,
             current,
-            woken: Arc::default(),
-            names,
+            wake_flag: Arc::default(),
+            allowed_hosts,
             phase: RequestPhase::Receiving,
-            since,
-            has_begun: true,
+            phase_started_at,
+            has_request_begun: true,
             is_closed: false,
         }
     }
@@ -200,11 +200,11 @@ impl Http1Connection {
     fn serve(&mut self, request: Request<Bytes>, events: &mut Vec<Event>) {
         let CurrentRequest { number, exchange, .. } = &mut *self.current.borrow_mut();
         if request.version() == Version::HTTP_11 && request.headers().get_all(HOST).iter().count() != 1 {
-            let mut response = refusal(StatusCode::BAD_REQUEST, &error::NO_HOST);
+            let mut response = refusal(StatusCode::BAD_REQUEST, &error::BAD_HOST_HEADER);
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             return exchange.respond(response);
         }
-        exchange.serve(*number, request, &self.names, events);
+        exchange.serve(*number, request, &self.allowed_hosts, events);
     }
 
     /// The exchange of the request with the number `stream`, or `None` if a later request has begun.
@@ -217,7 +217,7 @@ impl Http1Connection {
 impl Protocol for Http1Connection {
     fn receive(&mut self, bytes: &[u8]) {
         self.pipe.receive(|input| input.extend_from_slice(bytes));
-        self.has_begun = true;
+        self.has_request_begun = true;
     }
 
     fn pipe(&self) -> &Pipe {
@@ -226,8 +226,8 @@ impl Protocol for Http1Connection {
 
     fn deadline(&self) -> Option<Time> {
         match self.phase {
-            RequestPhase::Receiving => Some(self.since + RECEIVE_TIMEOUT),
-            RequestPhase::Idle => Some(self.since + IDLE_TIMEOUT),
+            RequestPhase::Receiving => Some(self.phase_started_at + RECEIVE_TIMEOUT),
+            RequestPhase::Idle => Some(self.phase_started_at + IDLE_TIMEOUT),
             RequestPhase::Serving => None,
         }
     }
@@ -239,7 +239,11 @@ impl Protocol for Http1Connection {
     fn buffered_bytes(&self) -> usize {
         let current = self.current.borrow();
         let request_bytes = current.request.as_ref().map_or(0, |request| request.body().len());
-        self.pipe.unread() + current.head_bytes + current.body.len() + request_bytes + current.exchange.buffered_bytes()
+        self.pipe.unread_bytes()
+            + current.head_bytes
+            + current.body.len()
+            + request_bytes
+            + current.exchange.buffered_bytes()
     }
 
     fn stop(&mut self) {
@@ -266,29 +270,29 @@ impl Protocol for Http1Connection {
         }
     }
 
-    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
+    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
         if self.is_closed {
             return Ok(());
         }
-        let waker = Waker::from(self.woken.clone());
+        let waker = Waker::from(self.wake_flag.clone());
         loop {
             let polled = Pin::new(&mut self.http).poll(&mut Context::from_waker(&waker));
-            let (stream, taken, request) = {
+            let (stream, sent_bytes, request) = {
                 let mut current = self.current.borrow_mut();
                 events.extend(current.status.take().map(Event::Responded));
-                (current.number, std::mem::take(&mut current.taken), current.request.take())
+                (current.number, std::mem::take(&mut current.sent_bytes), current.request.take())
             };
-            if taken > 0 {
-                events.push(Event::Taken { stream, bytes: taken });
+            if sent_bytes > 0 {
+                events.push(Event::ReplyConsumed { stream, bytes: sent_bytes });
             }
             if let Poll::Ready(result) = polled {
                 self.is_closed = true;
-                return Err(result.map_or_else(|error| error.to_string(), |()| "it was the last answer".to_owned()));
+                return Err(result.map_or_else(|error| error.to_string(), |()| "the last response was sent".to_owned()));
             }
             if let Some(request) = request {
-                (self.phase, self.since, self.has_begun) = (RequestPhase::Serving, now, false);
+                (self.phase, self.phase_started_at, self.has_request_begun) = (RequestPhase::Serving, now, false);
                 self.serve(request, events);
-            } else if !self.woken.0.swap(false, Ordering::Relaxed) {
+            } else if !self.wake_flag.0.swap(false, Ordering::Relaxed) {
                 break;
             }
         }
@@ -299,11 +303,11 @@ impl Protocol for Http1Connection {
         }
         let phase = match self.current.borrow().is_serving {
             true => RequestPhase::Serving,
-            false if self.has_begun => RequestPhase::Receiving,
+            false if self.has_request_begun => RequestPhase::Receiving,
             false => RequestPhase::Idle,
         };
         if phase != self.phase {
-            (self.phase, self.since) = (phase, now);
+            (self.phase, self.phase_started_at) = (phase, now);
         }
         Ok(())
     }

@@ -34,20 +34,22 @@ pub(crate) struct Method {
 }
 
 static METHODS: LazyLock<BTreeMap<String, Method>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(DEFINITIONS).expect("a test compares them with their source");
+    let pool = DescriptorPool::decode(DEFINITIONS).expect("a test checks the definitions against their source");
     let services: Vec<_> = pool.services().collect();
     let methods = services.iter().flat_map(|service| service.methods());
-    methods.flat_map(|method| paths(&pool, &method).into_iter().map(move |path| (path, Method::of(&method)))).collect()
+    methods
+        .flat_map(|method| paths(&pool, &method).into_iter().map(move |path| (path, Method::from_descriptor(&method))))
+        .collect()
 });
 
 /// The paths of a method in its `google.api.http` rule. All are called with POST and a message as the body.
 fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
-    let extension = pool.get_extension_by_name("google.api.http").expect("it is among the definitions");
+    let extension = pool.get_extension_by_name("google.api.http").expect("the definitions include this extension");
     let options = method.options();
     let rule = options.get_extension(&extension);
     let rule = rule.as_message().expect("a rule is a message");
-    let bindings = rule.get_field_by_name("additional_bindings").expect("a rule may have more of them");
-    let bindings = bindings.as_list().expect("they are a list").iter().filter_map(|rule| rule.as_message());
+    let bindings = rule.get_field_by_name("additional_bindings").expect("every rule has this field");
+    let bindings = bindings.as_list().expect("the bindings are a list").iter().filter_map(|rule| rule.as_message());
     let path = |rule: &DynamicMessage| rule.get_field_by_name("post")?.as_str().map(str::to_owned);
     [rule].into_iter().chain(bindings).filter_map(path).filter(|path| !path.is_empty()).collect()
 }
@@ -57,11 +59,11 @@ pub(crate) fn find(uri: &Uri) -> Option<Result<&'static Method, Error>> {
     let path = uri.path();
     let v3_path = OLD_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)).map(|rest| format!("/v3/{rest}"));
     let path = v3_path.as_deref().unwrap_or(path);
-    path.starts_with("/v3/").then(|| METHODS.get(path).ok_or(error::NO_PATH))
+    path.starts_with("/v3/").then(|| METHODS.get(path).ok_or(error::PATH_NOT_FOUND))
 }
 
 impl Method {
-    fn of(method: &MethodDescriptor) -> Self {
+    fn from_descriptor(method: &MethodDescriptor) -> Self {
         Self {
             path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
             is_server_streaming: method.is_server_streaming(),
@@ -77,7 +79,7 @@ impl Method {
         while reader.end().is_err() && (self.is_client_streaming || messages.is_empty()) {
             let message =
                 DynamicMessage::deserialize_with_options(self.request.clone(), &mut reader, &DESERIALIZE_OPTIONS);
-            let message = message.map_err(|invalid| Error::with(Code::InvalidArgument, invalid.to_string()))?;
+            let message = message.map_err(|invalid| Error::with_text(Code::InvalidArgument, invalid.to_string()))?;
             messages.push(message.encode_to_vec().into());
         }
         if messages.is_empty() && !self.is_client_streaming {
@@ -88,9 +90,9 @@ impl Method {
 
     /// Appends a reply as JSON.
     pub fn encode(&self, reply: Bytes, text: &mut Vec<u8>) {
-        let reply = DynamicMessage::decode(self.reply.clone(), reply).expect("it was encoded by this member");
+        let reply = DynamicMessage::decode(self.reply.clone(), reply).expect("this member encoded the reply");
         reply
             .serialize_with_options(&mut Serializer::new(text), &SERIALIZE_OPTIONS)
-            .expect("a vector takes everything");
+            .expect("writing to a vector cannot fail");
     }
 }

@@ -12,7 +12,7 @@
 //! gateway.receive(client, received); // for example a Put over gRPC
 //! gateway.turn(now, status.clone());
 //! let mut inputs: Vec<Input> = Vec::new();
-//! gateway.take_inputs(&mut inputs); // for `Node::step`, which has responses sooner or later
+//! gateway.take_inputs(&mut inputs); // for `Node::step`, which eventually produces the responses
 //! for (connection, response) in responses {
 //!     gateway.node_responded(now, connection, response);
 //! }

@@ -14,9 +14,9 @@ use std::{
 
 /// The minimum size in bytes of a shared reply. Shorter replies fit into HTTP/2's initial flow control window, so they
 /// rarely wait.
-const SHARED_MIN: usize = 64 << 10;
+const SHARED_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of different replies in the cache.
-const CACHED_MAX: usize = 64;
+const CACHE_CAPACITY: usize = 64;
 /// Replies are first compared by a prefix of this many bytes, and only the newest match is then compared in full. The
 /// prefix holds the first key and its revisions.
 const PREFIX_LENGTH: usize = 512;
@@ -39,7 +39,7 @@ impl SharedReplies {
     /// Splits a message in two. The first part is short and may be empty. The second one may share its memory with
     /// other replies.
     pub fn split(&mut self, mut message: Bytes) -> (Vec<u8>, Bytes) {
-        if message.len() < SHARED_MIN {
+        if message.len() < SHARED_BYTES_MIN {
             return (Vec::new(), message);
         }
         let header_length = match message[..] {
@@ -48,7 +48,7 @@ impl SharedReplies {
         };
         // A slice would keep the whole message in memory.
         let header = message.split_to(header_length).to_vec();
-        let body = self.find(&message).unwrap_or_else(|| self.remember(message));
+        let body = self.find(&message).unwrap_or_else(|| self.insert(message));
         (header, Bytes::from_owner(Body(body)))
     }
 
@@ -58,9 +58,9 @@ impl SharedReplies {
         self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|cached| cached[..] == *body)
     }
 
-    fn remember(&mut self, body: Bytes) -> Arc<Bytes> {
+    fn insert(&mut self, body: Bytes) -> Arc<Bytes> {
         self.0.retain(|cached| cached.strong_count() > 0);
-        if self.0.len() == CACHED_MAX {
+        if self.0.len() == CACHE_CAPACITY {
             self.0.pop_front();
         }
         let body = Arc::new(body);
@@ -80,7 +80,7 @@ mod tests {
 
     /// Splits a reply whose value ends with `last`, and checks that nothing is lost.
     fn split_body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
-        let value = [&[b'v'; SHARED_MIN][..], &[last]].concat().into();
+        let value = [&[b'v'; SHARED_BYTES_MIN][..], &[last]].concat().into();
         let header = Some(ResponseHeader { revision, ..Default::default() });
         let kvs = vec![KeyValue { value, ..Default::default() }];
         let message = RangeResponse { header, kvs, ..Default::default() }.encode_to_vec();
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn cache_is_bounded_and_keeps_no_reply_alive() {
         let shared = &mut SharedReplies::default();
-        let unsent: Vec<_> = (0..2 * CACHED_MAX as u8).map(|last| split_body(shared, 1, last)).collect();
-        assert_eq!(shared.0.len(), CACHED_MAX);
+        let unsent: Vec<_> = (0..2 * CACHE_CAPACITY as u8).map(|last| split_body(shared, 1, last)).collect();
+        assert_eq!(shared.0.len(), CACHE_CAPACITY);
         drop(unsent);
         assert!(shared.0.iter().all(|cached| cached.upgrade().is_none()));
     }

@@ -10,7 +10,7 @@ use iosdb_core::{
 pub struct MemberStatus {
     pub status: Status,
     /// The oldest available revision. Changes before it are compacted.
-    pub oldest: Revision,
+    pub oldest_revision: Revision,
     pub usage: Usage,
     pub storage: Storage,
     /// The wall-clock time in nanoseconds since 1970.

@@ -62,14 +62,14 @@ pub(crate) enum Event {
         stream: u32,
     },
     /// The transport has consumed bytes of the call's replies.
-    Taken {
+    ReplyConsumed {
         stream: u32,
         bytes: usize,
     },
 }
 
 /// The reason why a connection has ended.
-pub(crate) type Closed = String;
+pub(crate) type CloseReason = String;
 
 /// The protocol of a connection as a state machine over bytes. Each call of a client has a stream of its own.
 pub(crate) trait Protocol {
@@ -81,7 +81,7 @@ pub(crate) trait Protocol {
 
     /// Whether the connection accepts more input. Backpressure ends when the client reads a response.
     fn takes_input(&self) -> bool {
-        self.pipe().unread() < INPUT_MAX
+        self.pipe().unread_bytes() < INPUT_MAX
     }
 
     /// The client has closed its sending direction.
@@ -131,7 +131,7 @@ pub(crate) trait Protocol {
     fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
 
     /// Makes all possible progress without blocking.
-    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed>;
+    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason>;
 }
 
 #[derive(Default)]
@@ -157,7 +157,7 @@ impl Pipe {
     }
 
     /// Received bytes that the library has not read yet.
-    pub fn unread(&self) -> usize {
+    pub fn unread_bytes(&self) -> usize {
         self.0.borrow().input.len()
     }
 

@@ -12,7 +12,7 @@ pub struct Version {
 
 impl Version {
     /// The first release of this minor version, which etcd reports as the version of the cluster and of its storage.
-    pub fn of_cluster(self) -> Self {
+    pub fn cluster_version(self) -> Self {
         Self { patch: 0, ..self }
     }
 }

@@ -31,9 +31,9 @@ const RECEIVE_MAX: usize = 17 * 64;
 #[derive(Debug)]
 pub struct IoBatch {
     /// With fewer transfers than this the batch does nothing, and ordinary calls do the work.
-    min: usize,
+    transfers_min: usize,
     /// The transfers of the current call.
-    list: Vec<Entry>,
+    transfers: Vec<Entry>,
     /// The kernel's result for each connection of the last batch.
     results: Vec<Option<i32>>,
     /// Receive buffers: [`RECEIVE_MAX`] bytes for each connection of the largest batch so far.
@@ -63,7 +63,7 @@ enum Ring {
 impl IoBatch {
     /// A batch that does nothing with fewer than `min` transfers.
     pub fn with_min(min: usize) -> Self {
-        Self { min, list: Vec::new(), results: Vec::new(), buffer: Vec::new() }
+        Self { transfers_min: min, transfers: Vec::new(), results: Vec::new(), buffer: Vec::new() }
     }
 
     /// Sends one piece of data on each of up to [`BATCH_MAX`] connections. A `None` item skips a connection.
@@ -78,7 +78,7 @@ impl IoBatch {
             if let Some((socket, piece)) = piece {
                 let length = u32::try_from(piece.len()).unwrap_or(u32::MAX);
                 let send = opcode::Send::new(Fd(socket.as_raw_fd()), piece.as_ptr(), length).flags(flags);
-                self.list.push(send.build().user_data(index));
+                self.transfers.push(send.build().user_data(index));
             }
         }
         // SAFETY: the pieces are borrowed for longer than this call.
@@ -104,7 +104,7 @@ impl IoBatch {
             if let Some(socket) = socket {
                 let receive =
                     opcode::Recv::new(Fd(socket.as_raw_fd()), buffer.as_mut_ptr(), RECEIVE_MAX as u32).flags(flags);
-                self.list.push(receive.build().user_data(index));
+                self.transfers.push(receive.build().user_data(index));
             }
         }
         // SAFETY: each transfer has its own part of `buffer`, which is not used otherwise during this call.
@@ -119,19 +119,19 @@ impl IoBatch {
     /// Clears the last results. Returns whether a batch of `count` transfers is worthwhile and io_uring may be
     /// available.
     fn begin(&mut self, count: usize) -> bool {
-        self.list.clear();
+        self.transfers.clear();
         self.results.clear();
-        count >= self.min && RING.try_with(|ring| ring.borrow().may_be_available()).unwrap_or(false)
+        count >= self.transfers_min && RING.try_with(|ring| ring.borrow().may_be_available()).unwrap_or(false)
     }
 
-    /// Performs the listed transfers, if there are at least `min` of them.
+    /// Performs the listed transfers, if there are at least `transfers_min` of them.
     ///
     /// # Safety
     /// As for [`Ring::perform`].
     unsafe fn perform(&mut self) {
-        if self.list.len() >= self.min {
+        if self.transfers.len() >= self.transfers_min {
             // SAFETY: the caller guarantees that the buffers stay valid.
-            RING.with_borrow_mut(|ring| unsafe { ring.perform(&self.list, &mut self.results) });
+            RING.with_borrow_mut(|ring| unsafe { ring.perform(&self.transfers, &mut self.results) });
         }
     }
 }
@@ -161,11 +161,11 @@ impl Ring {
     /// # Safety
     /// Until this returns, the buffer of every transfer must stay valid. A receive buffer must not be accessed
     /// otherwise.
-    unsafe fn perform(&mut self, list: &[Entry], results: &mut [Option<i32>]) {
+    unsafe fn perform(&mut self, transfers: &[Entry], results: &mut [Option<i32>]) {
         let Some(ring) = self.get() else { return };
         // SAFETY: the caller keeps the buffers valid until this returns, and below we wait for all transfers.
-        unsafe { ring.submission().push_multiple(list) }.expect("the submission queue has room for a whole batch");
-        let mut pending = list.len();
+        unsafe { ring.submission().push_multiple(transfers) }.expect("the submission queue has room for a whole batch");
+        let mut pending = transfers.len();
         while pending > 0 {
             let result = ring.submit_and_wait(pending);
             for done in ring.completion() {
@@ -253,8 +253,7 @@ mod tests {
             pairs.iter_mut().for_each(|(here, _)| here.write_all(&[round]).unwrap());
             let receive = || {
                 batch.receive(pairs.iter().map(|(_, there)| Some(there.as_fd())));
-                let received =
-                    batch.received(BATCH_MIN - 1).map(|ahead| ahead.buffer[..ahead.result.unwrap()].to_vec());
+                let received = batch.received(BATCH_MIN - 1).map(|read| read.buffer[..read.result.unwrap()].to_vec());
                 assert!(is_refused() || received == Some(vec![round]));
             };
             thread::scope(|scope| scope.spawn(receive).join().unwrap());

@@ -44,7 +44,7 @@ pub use listener::{BoundSocket, ListenError, Listener};
 pub use log_limiter::LogLimiter;
 pub use pipe::{Pipe, PipeError};
 pub use read_buffer::ReadBuffer;
-pub use slab::{Slab, list_once};
+pub use slab::{Slab, enqueue_once};
 pub use stream::{PROGRESS_INTERVAL, Stream, StreamError};
 pub use timer::Timer;
 

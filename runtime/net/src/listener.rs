@@ -20,7 +20,7 @@ use std::{
 };
 
 /// How long to wait before resolving or binding again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 /// How long to pause after the system has refused to accept a connection, usually for lack of file descriptors.
@@ -49,7 +49,7 @@ impl fmt::Display for ListenError {
             Self::Socket { address, kind, error }
                 if error.kind() == io::ErrorKind::PermissionDenied && address.port() < 1024 =>
             {
-                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port from 1024 on")
+                write!(f, "cannot listen for {kind} on {address}: {error}. Choose a port of 1024 or higher")
             }
             Self::Socket { address, kind, error } => write!(f, "cannot listen for {kind} on {address}: {error}"),
             Self::Name { name, error } => {
@@ -70,11 +70,11 @@ pub struct BoundSocket {
 }
 
 impl BoundSocket {
-    /// Starts to accept connections. Logs `risk` as a warning unless the address is a loopback address.
-    pub fn listen(self, risk: Option<&str>) -> Result<Listener, ListenError> {
+    /// Starts to accept connections. Logs `security_warning` as a warning unless the address is a loopback address.
+    pub fn listen(self, security_warning: Option<&str>) -> Result<Listener, ListenError> {
         let Self { socket, address, kind } = self;
-        if let Some(risk) = risk.filter(|_| !address.ip().is_loopback()) {
-            tracing::warn!(%address, "listening for {kind} beyond this machine, {risk}");
+        if let Some(security_warning) = security_warning.filter(|_| !address.ip().is_loopback()) {
+            tracing::warn!(%address, "listening for {kind} beyond this machine, {security_warning}");
         }
         let listen = || {
             rustix::net::listen(&socket, BACKLOG)?;
@@ -83,7 +83,13 @@ impl BoundSocket {
             Ok(TcpListener::from_std(listener))
         };
         let socket = listen().map_err(|error| ListenError::Socket { address, kind, error })?;
-        Ok(Listener { socket, kind, certificates: None, at: Some(Time::ZERO), failures: LogLimiter::default() })
+        Ok(Listener {
+            socket,
+            kind,
+            certificates: None,
+            next_accept_at: Some(Time::ZERO),
+            failure_log: LogLimiter::default(),
+        })
     }
 }
 
@@ -95,8 +101,8 @@ pub struct Listener {
     kind: &'static str,
     certificates: Option<Certificates>,
     /// When to accept next; `None` if no connection is waiting.
-    at: Option<Time>,
-    failures: LogLimiter,
+    next_accept_at: Option<Time>,
+    failure_log: LogLimiter,
 }
 
 impl Listener {
@@ -120,7 +126,7 @@ impl Listener {
             if log_limiter.record(clock.now()).is_some() {
                 log_wait(name, address, kind, &error);
             }
-            thread::sleep(RETRY_AFTER);
+            thread::sleep(RETRY_INTERVAL);
         }
     }
 
@@ -144,19 +150,19 @@ impl Listener {
 
     /// Records that the poll reported waiting connections. A backoff in progress continues.
     pub fn ready(&mut self) {
-        self.at = self.at.or(Some(Time::ZERO));
+        self.next_accept_at = self.next_accept_at.or(Some(Time::ZERO));
     }
 
     /// When to call [`Listener::accept`], even if no event arrives.
     pub fn deadline(&self) -> Option<Time> {
-        self.at
+        self.next_accept_at
     }
 
     /// Accepts a few waiting connections.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
         for _ in 0..ACCEPTS_PER_TURN {
-            if self.at.is_none_or(|at| at > now) {
+            if self.next_accept_at.is_none_or(|at| at > now) {
                 break;
             }
             match self.socket.accept() {
@@ -164,11 +170,11 @@ impl Listener {
                     Ok(pipe) => accepted.push((pipe, address)),
                     Err(error) => self.log_failure(now, &error),
                 },
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.at = None,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.next_accept_at = None,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     self.log_failure(now, &error);
-                    self.at = Some(now + ACCEPT_BACKOFF);
+                    self.next_accept_at = Some(now + ACCEPT_BACKOFF);
                 }
             }
         }
@@ -185,7 +191,7 @@ impl Listener {
     }
 
     fn log_failure(&mut self, now: Time, error: &io::Error) {
-        if let Some(suppressed) = self.failures.record(now) {
+        if let Some(suppressed) = self.failure_log.record(now) {
             tracing::warn!(%error, kind = self.kind, suppressed, "cannot accept a connection");
         }
     }
@@ -205,8 +211,8 @@ fn log_wait(name: &str, address: Option<SocketAddr>, kind: &str, error: &io::Err
         ),
         Some(address) => tracing::warn!(
             name, %address, %error,
-            "waiting to listen for {kind}: this machine does not have the address yet. If it is that of a gateway in \
-             front of this machine, set listen_peer, listen_client or listen_http in ios.toml to one that it has"
+            "waiting to listen for {kind}: this machine does not have the address yet. If it belongs to a gateway in \
+             front of this machine, set listen_peer, listen_client or listen_http in ios.toml to a local address"
         ),
     }
 }

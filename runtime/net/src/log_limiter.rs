@@ -18,10 +18,10 @@ const RESET_AFTER: Span = Span::secs(600);
 pub struct LogLimiter {
     /// Number of events logged before the rate limit applies.
     burst: u32,
-    logged: u32,
+    logged_count: u32,
     /// Events before this time are suppressed.
-    next_at: Time,
-    last_at: Time,
+    suppress_until: Time,
+    last_event_at: Time,
     suppressed: u64,
 }
 
@@ -35,18 +35,18 @@ impl LogLimiter {
     /// Records an event. Returns `Some(suppressed)` if it should be logged now, with the number of events suppressed
     /// since the last logged one.
     pub fn record(&mut self, now: Time) -> Option<u64> {
-        if now.since(self.last_at) >= RESET_AFTER {
-            (self.logged, self.next_at) = (0, Time::ZERO);
+        if now.since(self.last_event_at) >= RESET_AFTER {
+            (self.logged_count, self.suppress_until) = (0, Time::ZERO);
         }
-        self.last_at = now;
-        if now < self.next_at {
+        self.last_event_at = now;
+        if now < self.suppress_until {
             self.suppressed += 1;
             return None;
         }
-        if let Some(doublings) = self.logged.checked_sub(self.burst) {
-            self.next_at = now + INTERVAL_MIN.times(1 << doublings.min(16)).min(INTERVAL_MAX);
+        if let Some(doublings) = self.logged_count.checked_sub(self.burst) {
+            self.suppress_until = now + INTERVAL_MIN.times(1 << doublings.min(16)).min(INTERVAL_MAX);
         }
-        self.logged = self.logged.saturating_add(1);
+        self.logged_count = self.logged_count.saturating_add(1);
         Some(std::mem::take(&mut self.suppressed))
     }
 

@@ -1,8 +1,8 @@
 //! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they are sent
 //! with few system calls.
 //!
-//! Events are edge-triggered: `readable` and `writable` stay set after an event until a call would block, or a read
-//! does not fill its buffer.
+//! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a call would block, or a
+//! read does not fill its buffer.
 
 use crate::{io_uring::BatchRead, tls::Session};
 use bytes::{Bytes, BytesMut};
@@ -34,15 +34,15 @@ pub struct Pipe {
     socket: TcpStream,
     /// With TLS, the queues below hold encrypted bytes.
     tls: Option<Box<Session>>,
-    readable: bool,
-    writable: bool,
+    is_readable: bool,
+    is_writable: bool,
     /// The peer has closed its sending direction. Earlier data may still be unread.
-    ended: bool,
+    has_ended: bool,
     queue: VecDeque<Bytes>,
     /// Small pieces, which follow those in `queue`.
-    small: BytesMut,
+    coalesced: BytesMut,
     /// Bytes in both queues.
-    queued: usize,
+    queued_bytes: usize,
 }
 
 /// Why a connection can no longer be used.
@@ -71,8 +71,17 @@ impl std::error::Error for PipeError {}
 impl Pipe {
     /// Wraps a connection that is established, or being established.
     pub fn new(socket: TcpStream) -> Self {
-        let (queue, small) = (VecDeque::new(), BytesMut::new());
-        Self { socket, tls: None, readable: false, writable: false, ended: false, queue, small, queued: 0 }
+        let (queue, coalesced) = (VecDeque::new(), BytesMut::new());
+        Self {
+            socket,
+            tls: None,
+            is_readable: false,
+            is_writable: false,
+            has_ended: false,
+            queue,
+            coalesced,
+            queued_bytes: 0,
+        }
     }
 
     /// Turns on TLS. Call it before anything is read or queued. The handshake needs a flush after each read.
@@ -97,7 +106,7 @@ impl Pipe {
 
     /// Returns whether the connection is established, and if so sets its options. An error means that the attempt to
     /// connect has failed.
-    pub fn establish(&self) -> io::Result<bool> {
+    pub fn finish_connect(&self) -> io::Result<bool> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
         }
@@ -134,29 +143,29 @@ impl Pipe {
 
     /// Records a readiness event from the poll.
     pub fn ready(&mut self, event: &mio::event::Event) {
-        self.ended |= event.is_read_closed() || event.is_error();
-        self.readable |= event.is_readable() || self.ended;
-        self.writable |= event.is_writable() || event.is_write_closed() || event.is_error();
+        self.has_ended |= event.is_read_closed() || event.is_error();
+        self.is_readable |= event.is_readable() || self.has_ended;
+        self.is_writable |= event.is_writable() || event.is_write_closed() || event.is_error();
     }
 
     /// Whether data may be available.
     pub fn is_readable(&self) -> bool {
-        self.readable
+        self.is_readable
     }
 
     /// Whether the peer has closed its sending direction. Earlier data may still be unread.
     pub fn has_ended(&self) -> bool {
-        self.ended
+        self.has_ended
     }
 
     /// Bytes waiting to be sent.
     pub fn queued(&self) -> usize {
-        self.queued + self.tls.as_ref().map_or(0, |tls| tls.unsent())
+        self.queued_bytes + self.tls.as_ref().map_or(0, |tls| tls.unsent())
     }
 
     /// Reads once into `scratch`. Returns the number of bytes, or `None` if no data is available.
     fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, PipeError> {
-        while self.readable {
+        while self.is_readable {
             let result = self.socket.read(scratch);
             if let Some(read) = self.on_read(result, scratch.len())? {
                 return Ok(Some(read));
@@ -171,10 +180,10 @@ impl Pipe {
             Ok(0) => return Err(PipeError::Closed),
             Ok(read) => {
                 // New data, or the end of the stream, will cause another event.
-                self.readable = self.ended || read == capacity;
+                self.is_readable = self.has_ended || read == capacity;
                 return Ok(Some(read));
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.readable = false,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(PipeError::Io(error)),
         }
@@ -182,47 +191,47 @@ impl Pipe {
     }
 
     /// The socket for a batched read, if data may be available.
-    pub fn source(&self) -> Option<BorrowedFd<'_>> {
-        self.readable.then(|| self.socket.as_fd())
+    pub fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
+        self.is_readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `each`, until about `share` bytes are read, and subtracts the bytes read from `share`.
+    /// Passes available data to `consume`, until about `budget` bytes are read, and reduces `budget` accordingly.
     /// `batched`, the data from an io_uring batch, is passed first; the rest is read through `scratch`.
-    pub fn read_share<E: From<PipeError>>(
+    pub fn read_with_budget<E: From<PipeError>>(
         &mut self,
         batched: Option<BatchRead<'_>>,
-        share: &mut usize,
+        budget: &mut usize,
         scratch: &mut [u8],
-        mut each: impl FnMut(&[u8]) -> Result<(), E>,
+        mut consume: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let stop_at = share.saturating_sub(READ_PER_TURN_MAX);
+        let stop_at = budget.saturating_sub(READ_PER_TURN_MAX);
         if let Some(BatchRead { result, buffer }) = batched
             && let Some(read) = self.on_read(result, buffer.len())?
         {
-            *share = share.saturating_sub(read);
-            self.deliver(&buffer[..read], &mut each)?;
+            *budget = budget.saturating_sub(read);
+            self.deliver(&buffer[..read], &mut consume)?;
         }
-        while *share > stop_at
+        while *budget > stop_at
             && let Some(read) = self.read(scratch)?
         {
-            *share = share.saturating_sub(read);
-            self.deliver(&scratch[..read], &mut each)?;
+            *budget = budget.saturating_sub(read);
+            self.deliver(&scratch[..read], &mut consume)?;
         }
         Ok(())
     }
 
-    /// Passes the plaintext of received bytes to `each`.
+    /// Passes the plaintext of received bytes to `consume`.
     #[inline]
     fn deliver<E: From<PipeError>>(
         &mut self,
         bytes: &[u8],
-        each: &mut impl FnMut(&[u8]) -> Result<(), E>,
+        consume: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Some(tls) = &mut self.tls else { return each(bytes) };
+        let Some(tls) = &mut self.tls else { return consume(bytes) };
         let mut result = Ok(());
         let decrypted = tls.receive(bytes, |plain| {
             if result.is_ok() {
-                result = each(plain);
+                result = consume(plain);
             }
         });
         self.queue_encrypted();
@@ -232,7 +241,7 @@ impl Pipe {
     /// Moves the output of TLS to the send queue.
     fn queue_encrypted(&mut self) {
         if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
-            self.queued += output.len();
+            self.queued_bytes += output.len();
             self.queue.push_back(output.into());
         }
     }
@@ -240,7 +249,7 @@ impl Pipe {
     /// Queues one frame.
     pub fn push(&mut self, frame: Encoded<'_>) {
         match frame {
-            Encoded::Piece(piece) => self.push_copy(piece),
+            Encoded::Contiguous(piece) => self.push_copy(piece),
             Encoded::Chunks(chunks) => self.push_chunks(chunks),
         }
     }
@@ -250,8 +259,8 @@ impl Pipe {
             if chunk.len() <= COALESCE_MAX || self.tls.is_some() {
                 self.push_copy(chunk);
             } else {
-                self.enqueue_small();
-                self.queued += chunk.len();
+                self.enqueue_coalesced();
+                self.queued_bytes += chunk.len();
                 self.queue.push_back(chunk.clone());
             }
         }
@@ -261,25 +270,25 @@ impl Pipe {
         if let Some(tls) = &mut self.tls {
             return tls.send(piece);
         }
-        self.queued += piece.len();
-        self.small.extend_from_slice(piece);
+        self.queued_bytes += piece.len();
+        self.coalesced.extend_from_slice(piece);
     }
 
     /// Moves the small pieces to the end of the queue.
-    fn enqueue_small(&mut self) {
-        if !self.small.is_empty() {
-            self.queue.push_back(mem::take(&mut self.small).freeze());
+    fn enqueue_coalesced(&mut self) {
+        if !self.coalesced.is_empty() {
+            self.queue.push_back(mem::take(&mut self.coalesced).freeze());
         }
     }
 
     /// The queued data for a batched write, if it is contiguous.
-    pub fn piece(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
+    pub fn batch_write_data(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
         let piece = match self.queue.front() {
-            None => &self.small[..],
-            Some(only) if self.queue.len() == 1 && self.small.is_empty() => only,
+            None => &self.coalesced[..],
+            Some(only) if self.queue.len() == 1 && self.coalesced.is_empty() => only,
             Some(_) => return None,
         };
-        (self.writable && !piece.is_empty()).then(|| (self.socket.as_fd(), piece))
+        (self.is_writable && !piece.is_empty()).then(|| (self.socket.as_fd(), piece))
     }
 
     /// Sends as much as the socket accepts. `batched` is the result of a batched write of the front piece.
@@ -288,7 +297,7 @@ impl Pipe {
             self.on_written(result)?;
         }
         self.queue_encrypted();
-        while self.writable && self.queued > 0 {
+        while self.is_writable && self.queued_bytes > 0 {
             let result = self.write();
             self.on_written(result)?;
         }
@@ -300,7 +309,7 @@ impl Pipe {
         match result {
             Ok(0) => return Err(PipeError::Closed),
             Ok(written) => self.discard_sent(written),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable = false,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_writable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(PipeError::Io(error)),
         }
@@ -311,9 +320,9 @@ impl Pipe {
     /// with a vectored one.
     fn write(&mut self) -> io::Result<usize> {
         if self.queue.is_empty() {
-            return self.socket.write(&self.small);
+            return self.socket.write(&self.coalesced);
         }
-        self.enqueue_small();
+        self.enqueue_coalesced();
         let mut pieces = [IoSlice::new(&[]); IOVECS_MAX];
         let count = self.queue.len().min(IOVECS_MAX);
         for (piece, bytes) in pieces.iter_mut().zip(&self.queue) {
@@ -334,18 +343,18 @@ impl Pipe {
     }
 
     fn discard_sent(&mut self, mut written: usize) {
-        self.queued -= written;
-        if self.queued == 0 {
+        self.queued_bytes -= written;
+        if self.queued_bytes == 0 {
             self.queue.clear();
-            self.small.clear();
-            if self.small.capacity() > RETAINED_MAX {
-                self.small = BytesMut::new();
+            self.coalesced.clear();
+            if self.coalesced.capacity() > RETAINED_MAX {
+                self.coalesced = BytesMut::new();
             }
             return;
         }
         // Once partly consumed, the buffer of small pieces no longer reports its full capacity, so it is moved to the
         // queue and dropped once sent.
-        self.enqueue_small();
+        self.enqueue_coalesced();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {
                 bytes::Buf::advance(front, written);

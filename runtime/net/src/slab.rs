@@ -39,7 +39,7 @@ impl<T> Slab<T> {
         match self.free.pop() {
             Some(slot) => self.slots[slot as usize] = Slot { key, value: Some(value) },
             None => {
-                assert!(self.slots.len() < 1 << SLOT_BITS, "limits are far below");
+                assert!(self.slots.len() < 1 << SLOT_BITS, "the connection limits keep the number of slots far lower");
                 self.slots.push(Slot { key, value: Some(value) });
             }
         }
@@ -85,7 +85,7 @@ impl<T> Slab<T> {
 
 /// Appends `key` to a work list, unless it is listed already. `is_listed` is the flag that the key's owner keeps for
 /// that list.
-pub fn list_once(list: &mut Vec<u64>, is_listed: &mut bool, key: u64) {
+pub fn enqueue_once(list: &mut Vec<u64>, is_listed: &mut bool, key: u64) {
     if !std::mem::replace(is_listed, true) {
         list.push(key);
     }

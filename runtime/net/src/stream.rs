@@ -67,8 +67,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.socket()
     }
 
-    pub fn establish(&self) -> io::Result<bool> {
-        self.pipe.establish()
+    pub fn finish_connect(&self) -> io::Result<bool> {
+        self.pipe.finish_connect()
     }
 
     /// Records a readiness event from the poll.
@@ -86,18 +86,18 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `each`, up to a connection's read limit for one loop iteration.
+    /// Passes each received message to `consume`, up to a connection's read limit for one loop iteration.
     /// `batched` is what an io_uring batch has read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,
         read_buffer: &mut ReadBuffer,
-        mut each: impl FnMut(M),
+        mut consume: impl FnMut(M),
     ) -> Result<(), StreamError> {
         let Self { pipe, reader } = self;
-        pipe.read_share(batched, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
+        pipe.read_with_budget(batched, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
             while let Some(message) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
-                each(message);
+                consume(message);
             }
             Ok(())
         })

@@ -16,7 +16,7 @@ pub struct Timer {
     #[cfg(target_os = "linux")]
     timer: std::os::fd::OwnedFd,
     /// When it will fire; zero if it is not set.
-    set: Time,
+    fires_at: Time,
 }
 
 impl Timer {
@@ -25,19 +25,19 @@ impl Timer {
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
         let remaining = until(now, deadline);
-        let is_set = now < self.set && self.set <= deadline;
+        let is_set = now < self.fires_at && self.fires_at <= deadline;
         if remaining.is_zero() || !is_set && !self.set_after(remaining) {
             return Some(remaining);
         }
         if !is_set {
-            self.set = deadline;
+            self.fires_at = deadline;
         }
         None
     }
 
     /// Call this when the poll returned the timer's event.
     pub fn fired(&mut self) {
-        self.set = Time::ZERO;
+        self.fires_at = Time::ZERO;
     }
 }
 
@@ -50,7 +50,7 @@ impl Timer {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
         registry.register(&mut mio::unix::SourceFd(&timer.as_raw_fd()), token, mio::Interest::READABLE)?;
-        Ok(Self { timer, set: Time::ZERO })
+        Ok(Self { timer, fires_at: Time::ZERO })
     }
 
     /// Sets the timer to fire after `remaining`. Returns false if the system refuses. The time is relative, because an
@@ -68,7 +68,7 @@ impl Timer {
 impl Timer {
     /// Without `timerfd`, the timeout of the poll is used instead.
     pub fn new(_: &Registry, _: Token) -> io::Result<Self> {
-        Ok(Self { set: Time::ZERO })
+        Ok(Self { fires_at: Time::ZERO })
     }
 
     fn set_after(&mut self, _: Duration) -> bool {
@@ -128,12 +128,12 @@ mod tests {
         let now = clock.now();
         let (soon, later) = (now + Span::millis(5), now + Span::secs(1000));
         for (deadline, set) in [(later, later), (soon, soon), (later, soon)] {
-            assert_eq!((timer.timeout(now, Some(deadline)), timer.set), (None, set));
+            assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, set));
         }
         poll.poll(&mut events, None).unwrap();
         assert!(!events.is_empty(), "the timer fires before the last deadline");
         // A timer that has fired is set again, regardless of the current time.
         timer.fired();
-        assert_eq!((timer.timeout(now, Some(later)), timer.set), (None, later));
+        assert_eq!((timer.timeout(now, Some(later)), timer.fires_at), (None, later));
     }
 }

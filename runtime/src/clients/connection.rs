@@ -7,7 +7,7 @@ use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};
 
 /// Backpressure begins above this many bytes of unsent responses: the member stops reading from the client.
-const HIGH_WATER: usize = 1 << 20;
+const BACKPRESSURE_THRESHOLD: usize = 1 << 20;
 
 pub(super) enum Protocol {
     /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
@@ -40,17 +40,17 @@ pub(super) struct Connection {
     /// See [`iosdb_gateway::Gateway::is_identified`].
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
-    pub(super) identify_by: Time,
+    pub(super) identify_deadline: Time,
     /// When a request or a response last made progress.
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
     /// Whether the connection is listed in `Clients::readable`. The next field says the same for `Clients::unsent`.
-    pub(super) is_readable: bool,
-    pub(super) is_unsent: bool,
+    pub(super) is_in_read_queue: bool,
+    pub(super) is_in_send_queue: bool,
     /// The bytes charged to the memory budget for this connection, and how many of them count toward the limit for
     /// unidentified connections.
-    pub(super) charged: (usize, usize),
+    pub(super) charged_bytes: (usize, usize),
 }
 
 impl Connection {
@@ -59,16 +59,16 @@ impl Connection {
             pipe,
             protocol: Protocol::Unknown(Vec::new()),
             address,
-            caller: Caller::at(address),
+            caller: Caller::from_address(address),
             listener_scope,
             is_surplus: false,
             has_http_head: false,
-            identify_by: now,
+            identify_deadline: now,
             active_at: now,
             is_at_eof: false,
-            is_readable: false,
-            is_unsent: false,
-            charged: (0, 0),
+            is_in_read_queue: false,
+            is_in_send_queue: false,
+            charged_bytes: (0, 0),
         }
     }
 
@@ -81,7 +81,8 @@ impl Connection {
         };
         let tls = self.pipe.tls();
         if let Some(user) = tls.as_ref().and_then(|tls| tls.identity()) {
-            let invalid = |error| PipeError::Tls(format!("the common name in its certificate is no user: {error}"));
+            let invalid =
+                |error| PipeError::Tls(format!("the common name in its certificate is an invalid user name: {error}"));
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }
         let is_native = tls.and_then(|tls| tls.alpn()).map_or(first_bytes[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
@@ -110,7 +111,7 @@ impl Connection {
 
     /// Whether the client has to read responses before more of its requests are read.
     pub(super) fn has_backpressure(&self) -> bool {
-        self.pipe.queued() > HIGH_WATER || matches!(self.protocol, Protocol::Http { is_paused: true })
+        self.pipe.queued() > BACKPRESSURE_THRESHOLD || matches!(self.protocol, Protocol::Http { is_paused: true })
     }
 
     /// Whether there may be data to read, and backpressure does not prevent reading.
@@ -119,8 +120,8 @@ impl Connection {
     }
 
     /// The socket for a batched read, if [`Connection::may_read`].
-    pub(super) fn source(&self) -> Option<BorrowedFd<'_>> {
-        if self.may_read() { self.pipe.source() } else { None }
+    pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
+        if self.may_read() { self.pipe.batch_read_socket() } else { None }
     }
 
     /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.

@@ -147,7 +147,7 @@ impl Clients {
     /// Call this instead of [`Clients::serve`] until the node is open.
     pub(crate) fn serve_without_node(&mut self, now: Time) {
         while self.gateway.is_active() {
-            self.gateway.turn_without_member(now);
+            self.gateway.turn_while_starting(now);
             self.router.route_without_node(&mut self.gateway);
         }
     }
@@ -168,7 +168,7 @@ impl Clients {
     }
 
     /// Closes a connection at the node's request. The node is not notified of the closing.
-    pub(crate) fn hang_up(&mut self, now: Time, id: ConnectionId) {
+    pub(crate) fn close_for_node(&mut self, now: Time, id: ConnectionId) {
         if id.is_local() {
             self.gateway.node_closed(now, id);
         } else {
@@ -183,7 +183,7 @@ impl Clients {
     }
 
     /// Number of connections that the next [`Clients::flush`] sends on, not counting those of the gateway.
-    pub(crate) fn unsent(&self) -> usize {
+    pub(crate) fn unsent_count(&self) -> usize {
         self.unsent.len()
     }
 
@@ -239,7 +239,9 @@ impl Clients {
     /// Ends the requests of a connection.
     fn release(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
         match protocol {
-            Protocol::Native(native) if native.is_known_to_node => inputs.push_back(Input::Gone { connection: id }),
+            Protocol::Native(native) if native.is_known_to_node => {
+                inputs.push_back(Input::ClientClosed { connection: id })
+            }
             Protocol::Http { .. } => self.gateway.disconnect(id),
             _ => {}
         }
@@ -257,13 +259,13 @@ impl Clients {
 }
 
 fn mark_readable(readable: &mut VecDeque<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
-    if connection.may_read() && !std::mem::replace(&mut connection.is_readable, true) {
+    if connection.may_read() && !std::mem::replace(&mut connection.is_in_read_queue, true) {
         readable.push_back(id);
     }
 }
 
 fn mark_unsent(unsent: &mut Vec<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
-    if !std::mem::replace(&mut connection.is_unsent, true) {
+    if !std::mem::replace(&mut connection.is_in_send_queue, true) {
         unsent.push(id);
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Native {
     /// The node has received a request on this connection, and so must be told when it closes.
     pub(super) is_known_to_node: bool,
     /// The node has been told that this connection is under backpressure.
-    is_reported_full: bool,
+    is_backpressure_reported: bool,
     /// When the current uninterrupted flow of request data began, or when the client last got a progress report.
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
@@ -65,9 +65,10 @@ impl Native {
     /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its data is
     /// arriving; otherwise the client would time out and send it again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
-        let mut push = |response| pipe.push(Encoder::default().encode_for_one(&response).expect("it is short"));
+        let mut push =
+            |response| pipe.push(Encoder::default().encode_for_one(&response).expect("the response is short"));
         std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
-        if self.reader.pending() == 0 || !self.is_identified {
+        if self.reader.buffered_bytes() == 0 || !self.is_identified {
             self.uploading_since = None;
         } else if now.since(*self.uploading_since.get_or_insert(now)) >= PROGRESS_INTERVAL {
             self.uploading_since = Some(now);
@@ -76,19 +77,24 @@ impl Native {
     }
 
     /// Tells the node when backpressure begins or ends.
-    pub(super) fn report_flow(&mut self, connection: ConnectionId, is_full: bool, inputs: &mut VecDeque<Input>) {
-        if self.is_known_to_node && self.is_reported_full != is_full {
-            self.is_reported_full = is_full;
+    pub(super) fn report_backpressure(
+        &mut self,
+        connection: ConnectionId,
+        is_full: bool,
+        inputs: &mut VecDeque<Input>,
+    ) {
+        if self.is_known_to_node && self.is_backpressure_reported != is_full {
+            self.is_backpressure_reported = is_full;
             // Insert before all requests, so that the node answers no more of them, but after earlier flow inputs, to
             // keep those in order.
-            let position = inputs.iter().take_while(|input| matches!(input, Input::Flow { .. })).count();
-            inputs.insert(position, Input::Flow { connection, open: !is_full });
+            let position = inputs.iter().take_while(|input| matches!(input, Input::FlowControl { .. })).count();
+            inputs.insert(position, Input::FlowControl { connection, open: !is_full });
         }
     }
 
     /// Bytes held for the request that is still arriving.
     pub(super) fn memory(&self) -> usize {
-        self.reader.memory()
+        self.reader.allocated_bytes()
     }
 }
 

@@ -14,7 +14,7 @@ use mio::Registry;
 use std::collections::VecDeque;
 
 /// Maximum bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
-const READ_PER_TURN: usize = 1 << 20;
+const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration: many connections may have been opened at the same time.
 const DEADLINES_PER_TURN: usize = 64;
 
@@ -58,10 +58,11 @@ impl Clients {
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        let (mut budget, mut remaining, mut deferred) = (READ_PER_TURN, self.readable.len(), Vec::new());
+        let (mut budget, mut remaining, mut deferred) = (READ_BYTES_PER_TURN, self.readable.len(), Vec::new());
         while remaining > 0 && budget > 0 {
             let batch_size = remaining.min(BATCH_MAX);
-            self.io_batch.receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.source()));
+            self.io_batch
+                .receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.batch_read_socket()));
             for index in 0..batch_size {
                 let id = self.readable.pop_front().expect("only the end of the queue is removed");
                 let is_budget_spent = budget == 0;
@@ -86,12 +87,12 @@ impl Clients {
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
-        if let Some((idle, why)) = self.table.make_room_for(now, id, &self.gateway) {
+        if let Some((idle, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
             self.close(now, idle, why, inputs);
         }
         let is_promoted = self.table.promote(id);
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
-        connection.is_readable = false;
+        connection.is_in_read_queue = false;
         if is_promoted {
             self.gateway.set_scope(id, connection.scope());
         }
@@ -121,7 +122,7 @@ impl Clients {
             // Closing the connection makes the client try another member at once.
             self.close_gracefully(now, id, "the node is not open yet", inputs);
         } else if connection.is_identified() && !was_identified {
-            self.table.identified(id, &self.gateway).map_err(|error| error.to_string())?;
+            self.table.on_identified(id, &self.gateway).map_err(|error| error.to_string())?;
         }
         Ok(self.table.charge(id)?)
     }
@@ -137,7 +138,7 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let Self { table, gateway, io_batch, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
-        let connection = table.get_mut(id).expect("the caller has it");
+        let connection = table.get_mut(id).expect("the caller has looked up the connection");
         let admission = match (self.is_open, connection.is_surplus) {
             (false, _) => Admission::Nothing,
             (true, true) => Admission::StatusOnly,
@@ -159,7 +160,7 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_share(io_batch.received(index), budget, scratch, |bytes| {
+        let result = pipe.read_with_budget(io_batch.received(index), budget, scratch, |bytes| {
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)
         });

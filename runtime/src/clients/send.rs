@@ -36,10 +36,10 @@ impl Clients {
             }
         };
         let length = match frame {
-            Encoded::Piece(piece) => piece.len(),
+            Encoded::Contiguous(piece) => piece.len(),
             Encoded::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
         };
-        if let Err(why) = Table::check_queue(connection, length) {
+        if let Err(why) = Table::check_queue_capacity(connection, length) {
             // Drop the connection's other requests, because nobody would read their responses.
             inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == to));
             return self.close(now, to, why, inputs);
@@ -66,7 +66,7 @@ impl Clients {
         }
         let mut unsent = std::mem::take(&mut self.unsent);
         for batch in unsent.chunks(BATCH_MAX) {
-            self.io_batch.send(batch.iter().map(|id| self.table.get(*id)?.pipe.piece()));
+            self.io_batch.send(batch.iter().map(|id| self.table.get(*id)?.pipe.batch_write_data()));
             for (index, id) in batch.iter().enumerate() {
                 if let Err(why) = self.send(now, *id, self.io_batch.sent(index), inputs) {
                     self.close(now, *id, &why, inputs);
@@ -75,8 +75,8 @@ impl Clients {
         }
         unsent.clear();
         self.unsent = unsent;
-        for id in self.table.over_budget(&self.gateway) {
-            self.close(now, id, "the memory for clients is used up, and it holds most", inputs);
+        for id in self.table.evictions_for_memory(&self.gateway) {
+            self.close(now, id, "the memory for clients is used up, and this one holds the most", inputs);
         }
     }
 
@@ -89,7 +89,7 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
-        connection.is_unsent = false;
+        connection.is_in_send_queue = false;
         loop {
             let queued = connection.pipe.queued();
             connection.pipe.flush(batched.take()).map_err(|error| error.to_string())?;
@@ -103,7 +103,7 @@ impl Clients {
         }
         let (is_full, is_drained) = (connection.has_backpressure(), connection.pipe.queued() == 0);
         match &mut connection.protocol {
-            Protocol::Native(native) => native.report_flow(id, is_full, inputs),
+            Protocol::Native(native) => native.report_backpressure(id, is_full, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
                 // Reading is paused and a call may never finish, so only this check notices that the client is gone.
@@ -111,7 +111,9 @@ impl Clients {
                     return Err("closed by the client".to_owned());
                 }
             }
-            Protocol::Closing { .. } if is_drained && connection.is_at_eof => return Err("it is finished".to_owned()),
+            Protocol::Closing { .. } if is_drained && connection.is_at_eof => {
+                return Err("both sides have closed it".to_owned());
+            }
             Protocol::Closing { is_shut_down } if is_drained && !*is_shut_down => {
                 *is_shut_down = true;
                 connection.pipe.shut_down().map_err(|error| error.to_string())?;
@@ -122,7 +124,7 @@ impl Clients {
         if !matches!(connection.protocol, Protocol::Native(_)) {
             if !connection.has_http_head && self.gateway.is_identified(id) {
                 connection.has_http_head = true;
-                self.table.identified(id, &self.gateway).map_err(|error| error.to_string())?;
+                self.table.on_identified(id, &self.gateway).map_err(|error| error.to_string())?;
             }
             self.table.schedule(id, &self.gateway);
         }

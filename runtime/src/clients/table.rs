@@ -81,7 +81,7 @@ impl Default for ClientLimits {
 impl ClientLimits {
     /// An upper bound on the memory, in bytes, that native connections use. The arguments count the connections that
     /// are silent (`idle`), never complete a request (`unidentified`), or do not read responses (`not_reading`).
-    pub fn cost(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
+    pub fn memory_bound(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
         // The budget does not count a connection's own record, nor the buffers that it keeps for the next request.
         const CONNECTION_BYTES: usize = 16 << 10;
         const RESPONSE_MAX: usize = 2 << 20;
@@ -93,7 +93,7 @@ impl ClientLimits {
 
     /// Maximum size of one gateway reply, in bytes.
     pub(crate) fn reply_max(&self) -> usize {
-        (self.memory / 4).min(iosdb_gateway::Limits::default().reply)
+        (self.memory / 4).min(iosdb_gateway::Limits::default().reply_bytes_max)
     }
 }
 
@@ -106,19 +106,19 @@ pub(super) struct Table {
     /// The surplus connections, oldest first.
     surplus: VecDeque<ConnectionId>,
     /// Number of connections at the `metrics` address that are not surplus.
-    monitoring: usize,
+    monitoring_count: usize,
     /// The result of the last search for connections to evict. The one that has been silent longest comes last.
-    evictable: Vec<Reverse<(Time, ConnectionId)>>,
+    eviction_candidates: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
     /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
     /// request extends the timeout.
     deadlines: Deadlines,
-    /// The sums of [`Connection::charged`].
+    /// The sums of [`Connection::charged_bytes`].
     memory: usize,
     unidentified_memory: usize,
     refusals: Refusals,
     refusal_log: LogLimiter,
-    evicted: Counter,
+    evictions: Counter,
     eviction_log: LogLimiter,
 }
 
@@ -129,15 +129,15 @@ impl Table {
             limits,
             connections: Slab::default(),
             surplus: VecDeque::new(),
-            monitoring: 0,
-            evictable: Vec::new(),
+            monitoring_count: 0,
+            eviction_candidates: Vec::new(),
             next_search: Time::ZERO,
             deadlines: Deadlines::default(),
             memory: 0,
             unidentified_memory: 0,
             refusals: Refusals::default(),
             refusal_log: LogLimiter::default(),
-            evicted: metrics.counter("ios_client_connections_evicted_total", help),
+            evictions: metrics.counter("ios_client_connections_evicted_total", help),
             eviction_log: LogLimiter::default(),
         }
     }
@@ -186,12 +186,12 @@ impl Table {
             return None;
         }
         let id = self.find_longest_idle(now, gateway)?;
-        self.evicted.inc();
+        self.evictions.inc();
         if let Some(suppressed) = self.eviction_log.record(now) {
             let limit = self.limits.connections;
             tracing::warn!(limit, suppressed, "too many client connections; closed the one that was idle for longest");
         }
-        Some((id, "it was idle for longest, and others need room"))
+        Some((id, "it was idle longest when the connection limit was reached"))
     }
 
     fn has_room(&self) -> bool {
@@ -201,7 +201,7 @@ impl Table {
     /// Whether the listeners with this scope have fewer connections than their share of the limit.
     fn is_below_share(&self, scope: Scope) -> bool {
         scope != Scope::Monitoring
-            || self.monitoring < (self.limits.connections / MONITORING_DIVISOR).clamp(1, MONITORING_MAX)
+            || self.monitoring_count < (self.limits.connections / MONITORING_DIVISOR).clamp(1, MONITORING_MAX)
     }
 
     /// Finds the connection that has been idle longest. A native connection is never evicted: it might be silent
@@ -213,13 +213,13 @@ impl Table {
                 && connection.active_at + EVICT_AFTER <= now
                 && !gateway.is_busy(id)
         };
-        if self.evictable.is_empty() && self.next_search <= now {
+        if self.eviction_candidates.is_empty() && self.next_search <= now {
             let idle = self.iter().filter(|(id, connection)| is_idle(*id, connection));
-            self.evictable = idle.map(|(id, connection)| Reverse((connection.active_at, id))).collect();
-            self.evictable.sort_unstable();
+            self.eviction_candidates = idle.map(|(id, connection)| Reverse((connection.active_at, id))).collect();
+            self.eviction_candidates.sort_unstable();
             self.next_search = now + SEARCH_INTERVAL;
         }
-        let mut candidates = std::iter::from_fn(|| self.evictable.pop()).map(|Reverse((_, id))| id);
+        let mut candidates = std::iter::from_fn(|| self.eviction_candidates.pop()).map(|Reverse((_, id))| id);
         candidates.find(|id| self.connections.get(id.0).is_some_and(|connection| is_idle(*id, connection)))
     }
 
@@ -231,13 +231,14 @@ impl Table {
     /// Adds a new connection, after [`Table::make_room`].
     pub(super) fn insert(&mut self, now: Time, mut connection: Connection) {
         let id = self.next_id();
-        connection.identify_by = now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
+        connection.identify_deadline =
+            now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
         let is_full = !self.has_room();
         connection.is_surplus = is_full || !self.is_below_share(connection.listener_scope);
         if connection.is_surplus {
             self.surplus.push_back(id);
         } else {
-            self.monitoring += usize::from(connection.listener_scope == Scope::Monitoring);
+            self.monitoring_count += usize::from(connection.listener_scope == Scope::Monitoring);
         }
         if is_full {
             self.refusals.connections += 1;
@@ -246,18 +247,20 @@ impl Table {
                 tracing::warn!(%address, limit, suppressed, "too many client connections; refused one");
             }
         }
-        self.deadlines.set(id, Some(connection.identify_by));
+        self.deadlines.set(id, Some(connection.identify_deadline));
         self.connections.insert(connection);
     }
 
     /// Returns an idle connection to close, so that [`Table::promote`] succeeds for `id`.
-    pub(super) fn make_room_for(
+    pub(super) fn make_room_to_promote(
         &mut self,
         now: Time,
         id: ConnectionId,
         gateway: &Gateway,
     ) -> Option<(ConnectionId, Reason)> {
-        let waiting = self.get(id).filter(|it| it.is_surplus && !matches!(it.protocol, Protocol::Closing { .. }))?;
+        let waiting = self
+            .get(id)
+            .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
         self.evict(now, waiting.listener_scope, gateway)
     }
 
@@ -265,23 +268,25 @@ impl Table {
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()
             && self.has_room()
-            && self.get(id).is_some_and(|it| self.is_below_share(it.listener_scope));
-        let Some(connection) = self.get_mut(id).filter(|it| may_promote && it.is_surplus) else { return false };
+            && self.get(id).is_some_and(|connection| self.is_below_share(connection.listener_scope));
+        let Some(connection) = self.get_mut(id).filter(|connection| may_promote && connection.is_surplus) else {
+            return false;
+        };
         connection.is_surplus = false;
-        self.monitoring += usize::from(connection.listener_scope == Scope::Monitoring);
+        self.monitoring_count += usize::from(connection.listener_scope == Scope::Monitoring);
         self.surplus.retain(|other| *other != id);
         true
     }
 
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         let connection = self.connections.remove(id.0)?;
-        self.memory -= connection.charged.0;
-        self.unidentified_memory -= connection.charged.1;
+        self.memory -= connection.charged_bytes.0;
+        self.unidentified_memory -= connection.charged_bytes.1;
         self.deadlines.set(id, None);
         if connection.is_surplus {
             self.surplus.retain(|other| *other != id);
         } else {
-            self.monitoring -= usize::from(connection.listener_scope == Scope::Monitoring);
+            self.monitoring_count -= usize::from(connection.listener_scope == Scope::Monitoring);
         }
         Some(connection)
     }
@@ -289,7 +294,7 @@ impl Table {
     // ---- Timeouts.
 
     /// Sets the timeouts of a connection that has just been identified.
-    pub(super) fn identified(&mut self, id: ConnectionId, gateway: &Gateway) -> io::Result<()> {
+    pub(super) fn on_identified(&mut self, id: ConnectionId, gateway: &Gateway) -> io::Result<()> {
         self.schedule(id, gateway);
         match self.get(id) {
             Some(Connection { pipe, protocol: Protocol::Native(_), .. }) => {
@@ -312,7 +317,9 @@ impl Table {
         let (connection, idle) = (self.get(id)?, self.limits.idle);
         let after = |timeout, reason| Some((connection.active_at + timeout, reason));
         match connection.protocol {
-            _ if !connection.is_identified() => Some((connection.identify_by, "it sent no complete request in time")),
+            _ if !connection.is_identified() => {
+                Some((connection.identify_deadline, "it sent no complete request in time"))
+            }
             Protocol::Native(_) if idle == Span::ZERO => None,
             Protocol::Native(_) => after(idle, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
@@ -334,7 +341,7 @@ impl Table {
     // ---- Memory.
 
     /// Checks that a native connection has room for a response of `length` bytes.
-    pub(super) fn check_queue(connection: &Connection, length: usize) -> Result<(), Reason> {
+    pub(super) fn check_queue_capacity(connection: &Connection, length: usize) -> Result<(), Reason> {
         let queued = connection.pipe.queued();
         if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }
     }
@@ -344,7 +351,7 @@ impl Table {
         let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
         let bytes = connection.memory();
         let unidentified = if connection.is_identified() { 0 } else { bytes };
-        let previous = std::mem::replace(&mut connection.charged, (bytes, unidentified));
+        let previous = std::mem::replace(&mut connection.charged_bytes, (bytes, unidentified));
         self.memory = self.memory - previous.0 + bytes;
         self.unidentified_memory = self.unidentified_memory - previous.1 + unidentified;
         if unidentified > previous.1 && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_DIVISOR {
@@ -354,14 +361,18 @@ impl Table {
     }
 
     /// The connections to close so that the others fit into the memory budget.
-    pub(super) fn over_budget(&mut self, gateway: &Gateway) -> Vec<ConnectionId> {
+    pub(super) fn evictions_for_memory(&mut self, gateway: &Gateway) -> Vec<ConnectionId> {
         let mut excess = (self.memory + gateway.memory()).saturating_sub(self.limits.memory);
         if excess == 0 {
             return Vec::new();
         }
         let gateway_bytes = gateway.memory_by_connection();
-        let holders = self.iter().map(|(id, it)| {
-            (it.listener_scope == Scope::Monitoring, it.charged.0 + gateway_bytes.get(&id).unwrap_or(&0), id)
+        let holders = self.iter().map(|(id, connection)| {
+            (
+                connection.listener_scope == Scope::Monitoring,
+                connection.charged_bytes.0 + gateway_bytes.get(&id).unwrap_or(&0),
+                id,
+            )
         });
         let mut holders: BinaryHeap<_> = holders.filter(|(_, bytes, _)| *bytes > 0).collect();
         let mut to_close = Vec::new();

@@ -112,7 +112,7 @@ pub fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn when(holds: bool, sentence: &str) -> Option<String> {
+fn describe_if(holds: bool, sentence: &str) -> Option<String> {
     holds.then(|| sentence.to_owned())
 }
 
@@ -124,11 +124,11 @@ fn data_directory_gone(report: &Report) -> Option<String> {
 }
 
 fn disk_full(report: &Report) -> Option<String> {
-    when(report.host.storage == Storage::Full, "its disk is full, so it stores nothing new")
+    describe_if(report.host.storage == Storage::Full, "its disk is full, so it stores nothing new")
 }
 
 fn disk_read_only(report: &Report) -> Option<String> {
-    when(report.host.storage == Storage::ReadOnly, "its file system is read-only, so it stores nothing")
+    describe_if(report.host.storage == Storage::ReadOnly, "its file system is read-only, so it stores nothing")
 }
 
 fn disk_permission_denied(report: &Report) -> Option<String> {
@@ -147,13 +147,13 @@ fn out_of_resources(report: &Report) -> Option<String> {
 }
 
 fn not_durable(report: &Report) -> Option<String> {
-    when(!report.host.durable, "a power loss destroys writes that it has acknowledged")
+    describe_if(!report.host.durable, "a power loss destroys writes that it has acknowledged")
 }
 
 fn disk_slow(report: &Report) -> Option<String> {
     let p99 = report.host.sync_p99;
     let milliseconds = p99.0 / 1_000_000;
-    (p99 > SLOW_SYNC).then(|| format!("its disk is slow: one sync of a hundred takes {milliseconds}ms or longer"))
+    (p99 > SLOW_SYNC).then(|| format!("its disk is slow: one sync in a hundred takes {milliseconds}ms or longer"))
 }
 
 fn disk_nearly_full(report: &Report) -> Option<String> {
@@ -174,7 +174,7 @@ fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
 
 fn learner(Report { status, .. }: &Report) -> Option<String> {
     let is_member = status.members.contains(&status.node);
-    when(
+    describe_if(
         status.role == Role::Learner,
         if is_member { "its disk is new and has no vote yet" } else { "it is not a member" },
     )
@@ -188,7 +188,7 @@ fn no_leader(Report { status, .. }: &Report) -> Option<String> {
 }
 
 fn repairing(Report { status, .. }: &Report) -> Option<String> {
-    when(
+    describe_if(
         status.log_incomplete || status.unknown > 0,
         "its disk lost records, which are being repaired from other members",
     )
@@ -197,7 +197,7 @@ fn repairing(Report { status, .. }: &Report) -> Option<String> {
 fn behind(report: &Report) -> Option<String> {
     match report.lag {
         Some(lag) => (lag > LAG_MAX).then(|| format!("it is {lag} entries behind")),
-        None => when(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
+        None => describe_if(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
     }
 }
 
@@ -217,12 +217,12 @@ fn many_elections(report: &Report) -> Option<String> {
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
 }
 
-/// Clients are sent to the address that the cluster has recorded, but the member's configuration file names a different
+/// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different
 /// address.
 fn address_changed(report: &Report) -> Option<String> {
-    let own = &report.launches.get(&report.status.node)?.client;
-    let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != own)?;
-    Some(format!("the cluster knows it as {recorded}, but its configuration says {own}"))
+    let configured = &report.launches.get(&report.status.node)?.client;
+    let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != configured)?;
+    Some(format!("the cluster knows it as {recorded}, but its configuration says {configured}"))
 }
 
 fn listens_on_loopback(report: &Report) -> Option<String> {
@@ -233,13 +233,13 @@ fn listens_on_loopback(report: &Report) -> Option<String> {
 // ---- Limits.
 
 /// The first of these amounts for which `holds` is true, formatted like `5 of at most 6 batches`.
-fn first_amount(amounts: &[(Utilization, &str)], holds: impl Fn(&Utilization) -> bool) -> Option<String> {
-    let (Utilization { used, limit }, unit) = amounts.iter().find(|(filled, _)| holds(filled))?;
+fn describe_first_matching(amounts: &[(Utilization, &str)], holds: impl Fn(&Utilization) -> bool) -> Option<String> {
+    let (Utilization { used, limit }, unit) = amounts.iter().find(|(utilization, _)| holds(utilization))?;
     Some(format!("{used} of at most {limit} {unit}"))
 }
 
-fn is_nearly_full(filled: &Utilization) -> bool {
-    filled.exceeds(WARN_PERCENT)
+fn is_nearly_full(utilization: &Utilization) -> bool {
+    utilization.exceeds(WARN_PERCENT)
 }
 
 fn log_amounts(report: &Report) -> [(Utilization, &str); 2] {
@@ -247,12 +247,13 @@ fn log_amounts(report: &Report) -> [(Utilization, &str); 2] {
 }
 
 fn log_full(report: &Report) -> Option<String> {
-    let amount = first_amount(&log_amounts(report), |log| log.limit > 0 && log.used >= log.limit)?;
+    let amount = describe_first_matching(&log_amounts(report), |log| log.limit > 0 && log.used >= log.limit)?;
     Some(format!("its log holds {amount}: as leader it refuses writes until a snapshot is done"))
 }
 
 fn log_nearly_full(report: &Report) -> Option<String> {
-    let amount = first_amount(&log_amounts(report), is_nearly_full).filter(|_| log_full(report).is_none())?;
+    let amount =
+        describe_first_matching(&log_amounts(report), is_nearly_full).filter(|_| log_full(report).is_none())?;
     Some(format!("its log holds {amount}: snapshots take too long"))
 }
 
@@ -264,7 +265,8 @@ fn quota_exceeded(report: &Report) -> Option<String> {
 
 fn quota_nearly_full(report: &Report) -> Option<String> {
     let is_near = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
-    first_amount(&[(report.usage.state, "bytes")], is_near).map(|it| format!("the store is nearly full: it holds {it}"))
+    describe_first_matching(&[(report.usage.state, "bytes")], is_near)
+        .map(|it| format!("the store is nearly full: it holds {it}"))
 }
 
 fn alarm(report: &Report) -> Option<String> {
@@ -273,25 +275,31 @@ fn alarm(report: &Report) -> Option<String> {
 }
 
 fn overloaded(report: &Report) -> Option<String> {
-    match first_amount(&[(report.queued, "requests")], is_nearly_full) {
+    match describe_first_matching(&[(report.queued, "requests")], is_nearly_full) {
         Some(amount) => Some(format!("it is overloaded: {amount} are queued")),
-        None => when(report.host.refusals.requests > 0, "it has refused requests as overloaded in the last minute"),
+        None => {
+            describe_if(report.host.refusals.requests > 0, "it has refused requests as overloaded in the last minute")
+        }
     }
 }
 
 fn connections_refused(report: &Report) -> Option<String> {
-    when(report.host.refusals.connections > 0, "it has refused clients in the last minute: too many are connected")
+    describe_if(
+        report.host.refusals.connections > 0,
+        "it has refused clients in the last minute: too many are connected",
+    )
 }
 
 fn connections_nearly_full(Report { host, .. }: &Report) -> Option<String> {
-    first_amount(&[(host.clients, "clients")], is_nearly_full).map(|amount| format!("{amount} are connected"))
+    describe_first_matching(&[(host.clients, "clients")], is_nearly_full)
+        .map(|amount| format!("{amount} are connected"))
 }
 
 fn client_memory(Report { host, .. }: &Report) -> Option<String> {
     if host.refusals.out_of_memory > 0 {
         return Some("it has closed connections in the last minute: the memory for clients was used up".to_owned());
     }
-    let amount = first_amount(&[(host.client_memory, "bytes")], is_nearly_full)?;
+    let amount = describe_first_matching(&[(host.client_memory, "bytes")], is_nearly_full)?;
     Some(format!("incomplete requests and unread answers take {amount}"))
 }
 
@@ -337,5 +345,5 @@ fn certificate_rejected(report: &Report) -> Option<String> {
 
 fn certificate_unsuitable(report: &Report) -> Option<String> {
     let defect = report.host.certificate.as_ref()?.defect.as_ref()?;
-    Some(format!("clients of etcd may fail with its files for TLS: {defect}"))
+    Some(format!("clients of etcd may fail with its TLS files: {defect}"))
 }

@@ -22,21 +22,22 @@ pub(crate) struct Monitor {
     /// The total refusal counts at the most recent checks, oldest first.
     refusals: VecDeque<Refusals>,
     /// The applied index, and the time since which it has not changed. `None` unless writes are pending.
-    waiting: Option<(Index, Time)>,
+    commit_wait_start: Option<(Index, Time)>,
 }
 
 struct ConditionState {
     /// Consecutive checks at which the condition held.
-    checks: u64,
+    consecutive_checks: u64,
     is_logged: bool,
     limiter: LogLimiter,
 }
 
 impl Monitor {
     pub(crate) fn new() -> Self {
-        let state = |_| ConditionState { checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
+        let state =
+            |_| ConditionState { consecutive_checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
         let refusals = [Refusals::default()].into();
-        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, waiting: None }
+        Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, commit_wait_start: None }
     }
 
     /// When [`Monitor::check`] is due.
@@ -45,15 +46,15 @@ impl Monitor {
     }
 
     /// Logs this condition without waiting for its second check, because it has made the member refuse a request.
-    pub(crate) fn confirm(&mut self, condition: &Condition) {
+    pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
-        if let Some((_, state)) = found.filter(|(_, state)| state.checks < 2) {
-            (state.checks, self.next_check) = (1, Time::ZERO);
+        if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
+            (state.consecutive_checks, self.next_check) = (1, Time::ZERO);
         }
     }
 
     /// The refusals of the last minute. `total` counts the refusals since the member started.
-    pub(crate) fn recent(&self, total: Refusals) -> Refusals {
+    pub(crate) fn recent_refusals(&self, total: Refusals) -> Refusals {
         let oldest = self.refusals[0];
         Refusals {
             requests: total.requests - oldest.requests,
@@ -64,7 +65,7 @@ impl Monitor {
 
     /// How long writes have been pending while the applied index stayed at `applied`.
     pub(crate) fn commit_wait(&self, now: Time, applied: Index) -> Span {
-        self.waiting.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
+        self.commit_wait_start.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
     }
 
     /// Checks all conditions. `total` counts the refusals since the member started.
@@ -75,8 +76,8 @@ impl Monitor {
         }
         self.refusals.push_back(total);
         let applied = report.status.applied;
-        let unchanged = self.waiting.filter(|(index, _)| *index == applied);
-        self.waiting = has_pending_writes(report).then(|| unchanged.unwrap_or((applied, now)));
+        let unchanged = self.commit_wait_start.filter(|(index, _)| *index == applied);
+        self.commit_wait_start = has_pending_writes(report).then(|| unchanged.unwrap_or((applied, now)));
         self.log(now, report);
     }
 
@@ -86,12 +87,12 @@ impl Monitor {
                 if state.is_logged {
                     tracing::info!(condition = condition.name, "a problem of this member has ended");
                 }
-                (state.checks, state.is_logged) = (0, false);
+                (state.consecutive_checks, state.is_logged) = (0, false);
                 continue;
             };
-            state.checks += 1;
+            state.consecutive_checks += 1;
             // Wait for a second check, because a start or an election causes some conditions for a moment.
-            if state.checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
+            if state.consecutive_checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
                 continue;
             }
             state.is_logged = true;

@@ -16,13 +16,13 @@ use std::{
 };
 
 /// The temporary name of the identity file.
-pub(super) const UNFINISHED: &str = "identity.new";
+pub(super) const TEMPORARY_IDENTITY: &str = "identity.new";
 
 /// One idempotent step of formatting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Creates a directory with this mode, unless it exists. The umask applies.
-    Make(PathBuf, u32),
+    CreateDirectory(PathBuf, u32),
     /// Makes a directory's entries durable.
     Sync(PathBuf),
     /// Writes a file, replacing an existing one, and makes its content durable.
@@ -38,9 +38,9 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     let mut steps = Vec::new();
     let ancestors = path.ancestors().skip(1).filter_map(|it| Some((it, it.parent()?))).collect::<Vec<_>>();
     for (directory, parent) in ancestors.into_iter().rev() {
-        steps.extend([Step::Make(directory.to_owned(), 0o777), sync(parent)]);
+        steps.extend([Step::CreateDirectory(directory.to_owned(), 0o777), sync(parent)]);
     }
-    steps.push(Step::Make(path.clone(), 0o700));
+    steps.push(Step::CreateDirectory(path.clone(), 0o700));
     steps.extend(path.parent().map(sync));
     steps.extend(subdirectories(&path));
     steps
@@ -48,18 +48,18 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
 
 /// The steps that create missing subdirectories and make all entries of the data directory durable.
 pub(super) fn subdirectories(path: &Path) -> [Step; 3] {
-    let make = |name| Step::Make(path.join(name), 0o700);
+    let make = |name| Step::CreateDirectory(path.join(name), 0o700);
     [make(LOG), make(SNAPSHOTS), sync(path)]
 }
 
 /// The steps that mark the directory as being formatted.
 pub(super) fn mark(path: &Path) -> [Step; 2] {
-    [Step::Write(path.join(UNFINISHED), Vec::new()), sync(path)]
+    [Step::Write(path.join(TEMPORARY_IDENTITY), Vec::new()), sync(path)]
 }
 
 /// The steps that write the identity, which completes the formatting.
 pub(super) fn identity(path: &Path, content: Vec<u8>) -> [Step; 3] {
-    let unfinished = path.join(UNFINISHED);
+    let unfinished = path.join(TEMPORARY_IDENTITY);
     [Step::Write(unfinished.clone(), content), Step::Rename(unfinished, path.join(IDENTITY)), sync(path)]
 }
 
@@ -72,7 +72,7 @@ impl Step {
     /// A verb and its object, for error messages.
     pub(super) fn describe(&self) -> (&'static str, &Path) {
         match self {
-            Self::Make(path, _) => ("make", path),
+            Self::CreateDirectory(path, _) => ("make", path),
             Self::Sync(path) => ("sync", path),
             Self::Write(path, _) => ("write", path),
             Self::Rename(_, path) => ("make", path),
@@ -81,7 +81,7 @@ impl Step {
 
     pub(super) fn perform(&self) -> io::Result<()> {
         match self {
-            Self::Make(path, mode) => match DirBuilder::new().mode(*mode).create(path) {
+            Self::CreateDirectory(path, mode) => match DirBuilder::new().mode(*mode).create(path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
                 result => result,
             },

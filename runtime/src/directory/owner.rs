@@ -5,7 +5,7 @@
 //! restore, are allowed for root, and hand their files over to that user. They are allowed because that user might
 //! be unable to run them, for example if it is a systemd dynamic user.
 
-use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, file_named, formatting, unusable};
+use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
 use rustix::{
     fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, fchown, openat},
     io::Errno,
@@ -32,7 +32,7 @@ pub struct Owner {
 impl Owner {
     /// The owner of a data directory, if this process runs as root and the owner is another user. A directory that does
     /// not exist yet belongs to the owner of its nearest existing ancestor.
-    pub fn other_than_root(data: &Path) -> Option<Self> {
+    pub fn to_preserve_as_root(data: &Path) -> Option<Self> {
         if !geteuid().is_root() {
             return None;
         }
@@ -72,11 +72,11 @@ impl Owner {
             // The command has refused the directory before it wrote anything.
             return Ok(());
         }
-        let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::UNFINISHED, LOG, SNAPSHOTS];
+        let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];
         for name in names.iter().filter(|name| known.contains(&name.as_str())) {
             if [LOG, SNAPSHOTS].contains(&name.as_str()) {
                 let (subdirectory, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;
-                let mut files = files.iter().filter(|file| file_named(name, file).is_some());
+                let mut files = files.iter().filter(|file| parse_file_name(name, file).is_some());
                 files.try_for_each(|file| change(&subdirectory, file))?;
             }
             change(&top, name)?;

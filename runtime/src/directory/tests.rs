@@ -1,6 +1,6 @@
 //! Tests of formatting, opening and locking data directories, with an interruption after every step.
 
-use super::{formatting::UNFINISHED, *};
+use super::{formatting::TEMPORARY_IDENTITY, *};
 use crate::server;
 use iosdb_core::{
     Configuration, ConfigurationDraft, DiskAction, DiskNonce, JournalOptions,
@@ -15,7 +15,7 @@ const N0: NodeId = NodeId(0);
 const GENESIS: u64 = 7;
 
 fn make(path: &Path) -> Result<Directory, DirectoryError> {
-    Directory::make(path, N0, GENESIS)
+    Directory::create(path, N0, GENESIS)
 }
 
 fn configuration() -> Configuration {
@@ -50,9 +50,9 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
     let held = Directory::open(&path).unwrap();
     let second = refusal(Directory::open(&path));
     assert!(second.contains(&format!("in use by another process (pid {})", std::process::id())), "{second}");
-    assert!(refusal(Directory::claim(&path)).contains("Stop that one first: kill "));
+    assert!(refusal(Directory::lock_for_removal(&path)).contains("Stop that one first: kill "));
     drop(held);
-    drop(Directory::claim(&path).unwrap());
+    drop(Directory::lock_for_removal(&path).unwrap());
     Directory::open(&path).unwrap().mark_forgetful().unwrap();
     assert!(refusal(Directory::open(&path)).contains("cannot rejoin"));
 }
@@ -109,16 +109,16 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
 /// time it is removed, because entries are removed in reverse order.
 fn lose_power(root: &Path, steps: &[Step]) {
     for (index, step) in steps.iter().enumerate().rev() {
-        let (Step::Make(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
+        let (Step::CreateDirectory(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
         let parent = path.parent().unwrap();
         if !parent.starts_with(root) || steps[index..].contains(&Step::Sync(parent.to_owned())) {
             continue;
         }
         match step {
-            Step::Make(..) => fs::remove_dir(path).unwrap(),
+            Step::CreateDirectory(..) => fs::remove_dir(path).unwrap(),
             Step::Write(..) => fs::remove_file(path).unwrap(),
             Step::Rename(old, _) => fs::rename(path, old).unwrap(),
-            Step::Sync(_) => unreachable!("it makes no name"),
+            Step::Sync(_) => unreachable!("a sync creates no directory entry"),
         }
     }
 }
@@ -160,7 +160,7 @@ fn formatting_continues_after_an_interruption_at_any_step() {
 
 #[test]
 fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
-    for name in [UNFINISHED, IDENTITY] {
+    for name in [TEMPORARY_IDENTITY, IDENTITY] {
         for length in [0, 1, 100, 4096, 4097, 3 * 4096, 6 * 4096 - 1] {
             let root = tempfile::tempdir().unwrap();
             drop(make(root.path()).unwrap());
@@ -189,7 +189,7 @@ fn the_parent_of_every_directory_made_is_synced() {
             .filter_map(|step| if let Step::Sync(path) = step { Some(path.as_path()) } else { None })
             .collect();
         for (index, step) in steps.iter().enumerate() {
-            let Step::Make(made, _) = step else { continue };
+            let Step::CreateDirectory(made, _) = step else { continue };
             let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             assert!(synced.contains(parent), "{path}: {steps:?}");
             assert!(steps[index..].contains(&Step::Sync(parent.to_owned())), "{path}: {steps:?}");

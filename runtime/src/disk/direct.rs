@@ -17,7 +17,7 @@ use iosdb_core::FileId;
 use std::{fs::File, io, os::unix::fs::FileExt};
 
 /// Alignment of offsets, lengths and memory. A device with larger blocks refuses the first read.
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 /// Maximum bytes written with one system call.
 const WRITE_MAX: usize = 1 << 20;
 /// Number of partial blocks kept: the end of a segment's records and the end of its id slots.
@@ -32,7 +32,7 @@ pub(super) struct DirectFile {
     length: u64,
     buffer: AlignedBuffer,
     /// Offset and content of the blocks in which the most recent runs of adjacent writes ended, newest last.
-    partial_blocks: Vec<(u64, [u8; BLOCK])>,
+    partial_blocks: Vec<(u64, [u8; BLOCK_BYTES])>,
 }
 
 impl DirectFile {
@@ -42,8 +42,8 @@ impl DirectFile {
         let length = file.metadata()?.len();
         let mut buffer = AlignedBuffer::new(WRITE_MAX);
         // Some devices report unsupported alignment only on the first read or write.
-        file.read_at(&mut buffer.bytes()[..BLOCK], 0)?;
-        Ok(Self { file, length: length - length % BLOCK as u64, buffer, partial_blocks: Vec::new() })
+        file.read_at(&mut buffer.bytes()[..BLOCK_BYTES], 0)?;
+        Ok(Self { file, length: length - length % BLOCK_BYTES as u64, buffer, partial_blocks: Vec::new() })
     }
 
     /// Whether all writes lie within the file's whole blocks.
@@ -60,9 +60,9 @@ impl DirectFile {
     /// of the next block: the zeros that the file was created with, or the data that was read when the file was reused.
     pub(super) fn write_run(&mut self, cached: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
-        let (first_block, last_block) = (begin - begin % BLOCK as u64, end - end % BLOCK as u64);
-        let head = if begin > first_block { self.read_block(cached, first_block)? } else { [0; BLOCK] };
-        let mut partial = if end > last_block { self.read_block(cached, last_block)? } else { [0; BLOCK] };
+        let (first_block, last_block) = (begin - begin % BLOCK_BYTES as u64, end - end % BLOCK_BYTES as u64);
+        let head = if begin > first_block { self.read_block(cached, first_block)? } else { [0; BLOCK_BYTES] };
+        let mut partial = if end > last_block { self.read_block(cached, last_block)? } else { [0; BLOCK_BYTES] };
         self.partial_blocks.retain(|(at, _)| !(first_block..=last_block).contains(at));
 
         let image = self.buffer.bytes();
@@ -82,10 +82,10 @@ impl DirectFile {
         }
         if end > last_block {
             let (from, used_in_block) = ((last_block - at) as usize, (end - last_block) as usize);
-            image[filled..from + BLOCK].copy_from_slice(&partial[used_in_block..]);
-            partial.copy_from_slice(&image[from..from + BLOCK]);
+            image[filled..from + BLOCK_BYTES].copy_from_slice(&partial[used_in_block..]);
+            partial.copy_from_slice(&image[from..from + BLOCK_BYTES]);
             self.partial_blocks.push((last_block, partial));
-            filled = from + BLOCK;
+            filled = from + BLOCK_BYTES;
         }
         if self.partial_blocks.len() > PARTIAL_BLOCKS_MAX {
             self.partial_blocks.remove(0);
@@ -94,11 +94,11 @@ impl DirectFile {
     }
 
     /// Reads a block from the kept partial blocks, or else through the page cache.
-    fn read_block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK]> {
+    fn read_block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK_BYTES]> {
         if let Some((_, block)) = self.partial_blocks.iter().find(|(partial, _)| *partial == at) {
             return Ok(*block);
         }
-        let mut block = [0; BLOCK];
+        let mut block = [0; BLOCK_BYTES];
         cached.read_exact_at(&mut block, at)?;
         Ok(block)
     }
@@ -119,22 +119,22 @@ fn open(_: &Folder, _: FileId) -> io::Result<File> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "O_DIRECT is only used on Linux"))
 }
 
-/// Memory aligned to [`BLOCK`].
+/// Memory aligned to [`BLOCK_BYTES`].
 #[derive(Debug)]
 struct AlignedBuffer {
     memory: Vec<u8>,
-    skipped: usize,
+    padding: usize,
     length: usize,
 }
 
 impl AlignedBuffer {
     fn new(length: usize) -> Self {
-        let memory = vec![0; length + BLOCK];
+        let memory = vec![0; length + BLOCK_BYTES];
         let address = memory.as_ptr().addr();
-        Self { skipped: address.next_multiple_of(BLOCK) - address, memory, length }
+        Self { padding: address.next_multiple_of(BLOCK_BYTES) - address, memory, length }
     }
 
     fn bytes(&mut self) -> &mut [u8] {
-        &mut self.memory[self.skipped..self.skipped + self.length]
+        &mut self.memory[self.padding..self.padding + self.length]
     }
 }

@@ -34,10 +34,10 @@ const ZEROING_TIMEOUT: Span = Span::secs(1);
 /// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
 /// blocks of a folio on every later write into it. With larger writes, those checks took 2.5% of the time of a single
 /// put.
-const FOLIO: usize = 16 << 10;
+const FOLIO_BYTES: usize = 16 << 10;
 
 /// Maximum number of files kept open: the current segment, the identity, a snapshot and one more.
-const OPEN_MAX: usize = 4;
+const OPEN_FILES_MAX: usize = 4;
 
 /// The files of a data directory, opened for writing. Clones share the open files, and a thread removes a file from the
 /// shared list while using it. So several threads can work on different files.
@@ -65,9 +65,9 @@ impl Files {
         Folder::open(root).map(|folder| Self::in_folder(folder, persistence, BTreeSet::new()))
     }
 
-    /// The files of a data directory. `names` lists the files that already exist.
-    pub(super) fn in_folder(folder: Folder, persistence: Persistence, names: BTreeSet<FileId>) -> Self {
-        Self { folder, persistence, health: Arc::new(DiskHealth::new(names)) }
+    /// The files of a data directory. `expected_files` lists the files that already exist.
+    pub(super) fn in_folder(folder: Folder, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
+        Self { folder, persistence, health: Arc::new(DiskHealth::new(expected_files)) }
     }
 
     pub(super) fn health(&self) -> &Arc<DiskHealth> {
@@ -76,7 +76,7 @@ impl Files {
 
     /// How written data is made durable: the configured mode, unless the system refused it.
     pub fn persistence(&self) -> Persistence {
-        if self.health.state().direct_refused { Persistence::Dsync } else { self.persistence }
+        if self.health.state().is_direct_io_refused { Persistence::Dsync } else { self.persistence }
     }
 
     /// Performs an operation once. Errors are returned as a `DiskResult`, and the core decides how to handle them.
@@ -111,16 +111,16 @@ impl Files {
         if let DiskAction::Read { file, offset, length } = action {
             return Ok(self.read(*file, *offset, *length));
         }
-        let blocked = if self.health.is_blocked() { self.health.state().blocked.clone() } else { None };
+        let blocked = if self.health.is_blocked() { self.health.state().block_reason.clone() } else { None };
         let result = match blocked {
             Some(cause) => Err(cause),
             None => self.execute(action).map_or_else(|error| self.classify(action, &error), |()| Ok(DiskResult::Done)),
         };
-        let refused = &mut self.health.state().refused;
+        let retry_causes = &mut self.health.state().retry_causes;
         if let Err(cause) = &result {
-            refused.insert(action.file(), cause.clone());
-        } else if !refused.is_empty() {
-            refused.remove(&action.file());
+            retry_causes.insert(action.file(), cause.clone());
+        } else if !retry_causes.is_empty() {
+            retry_causes.remove(&action.file());
         }
         result
     }
@@ -176,7 +176,7 @@ impl Files {
     fn create(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
         self.evict(id);
         self.fill(id, size, head).inspect_err(|_| self.discard(id))?;
-        self.health.state().names.insert(id);
+        self.health.state().expected_files.insert(id);
         Ok(())
     }
 
@@ -215,7 +215,7 @@ impl Files {
                 break;
             }
             let piece = piece_max.min((range.end - range.start) as usize);
-            zeros[..piece].chunks(FOLIO).try_for_each(|folio| file.write_all(folio))?;
+            zeros[..piece].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
             if clock().since(piece_start) < PIECE_TIME_MAX {
@@ -254,7 +254,7 @@ impl Files {
             self.folder.rename(id, old)?;
             return Err(error);
         }
-        self.health.state().names.insert(id);
+        self.health.state().expected_files.insert(id);
         Ok(())
     }
 
@@ -266,8 +266,8 @@ impl Files {
             return Err(io::ErrorKind::NotFound.into());
         }
         // Only a successful write gets here, so a file whose write failed is not kept open.
-        let files = &mut self.health.state().open;
-        if files.len() == OPEN_MAX {
+        let files = &mut self.health.state().open_files;
+        if files.len() == OPEN_FILES_MAX {
             files.remove(0);
         }
         files.push((id, file));
@@ -315,19 +315,19 @@ impl Files {
     /// Takes the open file out of the shared list, or opens it.
     fn take(&self, id: FileId) -> io::Result<OpenFile> {
         let mut state = self.health.state();
-        if let Some(index) = state.open.iter().position(|(open, _)| *open == id) {
-            return Ok(state.open.remove(index).1);
+        if let Some(index) = state.open_files.iter().position(|(open, _)| *open == id) {
+            return Ok(state.open_files.remove(index).1);
         }
-        let direct_refused = state.direct_refused;
+        let is_direct_io_refused = state.is_direct_io_refused;
         drop(state);
         let file = self.folder.file(id, OFlags::RDWR | self.persistence.flags())?;
         let inode = inode_of(&fstat(&file)?);
-        if self.persistence != Persistence::Direct || direct_refused {
+        if self.persistence != Persistence::Direct || is_direct_io_refused {
             return Ok(OpenFile { file, direct: None, inode });
         }
         let direct = DirectFile::open(&self.folder, id);
         if let Err(error) = &direct {
-            self.health.state().direct_refused = true;
+            self.health.state().is_direct_io_refused = true;
             tracing::warn!(
                 file = %id, %error,
                 "the file system refuses persistence = \"direct\"; using the page cache and fdatasync instead"
@@ -339,8 +339,8 @@ impl Files {
     /// Closes a file that is about to be created, renamed or removed.
     fn evict(&self, id: FileId) {
         let mut state = self.health.state();
-        state.open.retain(|(open, _)| *open != id);
-        state.names.remove(&id);
+        state.open_files.retain(|(open, _)| *open != id);
+        state.expected_files.remove(&id);
     }
 }
 

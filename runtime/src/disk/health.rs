@@ -13,28 +13,28 @@ use std::{
 
 /// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are retried at a
 /// shorter interval than this.
-const FULL_FOR: Span = Span::secs(5);
+const FULL_REPORT_DURATION: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
     state: Mutex<HealthState>,
-    /// Whether `HealthState::blocked` is set. Checked before every write, without taking the lock.
-    blocked: AtomicBool,
+    /// Whether `HealthState::block_reason` is set. Checked before every write, without taking the lock.
+    is_blocked: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct HealthState {
     /// Files open for writing, most recently used last.
-    pub(super) open: Vec<(FileId, OpenFile)>,
+    pub(super) open_files: Vec<(FileId, OpenFile)>,
     /// The system refused `O_DIRECT`, so writes go through the page cache.
-    pub(super) direct_refused: bool,
+    pub(super) is_direct_io_refused: bool,
     /// All files that must exist.
-    pub(super) names: BTreeSet<FileId>,
+    pub(super) expected_files: BTreeSet<FileId>,
     /// Why all writes are blocked, according to the watcher thread.
-    pub(super) blocked: Option<Storage>,
+    pub(super) block_reason: Option<Storage>,
     /// For each file whose operation is being retried, the reason why the operation failed.
-    pub(super) refused: BTreeMap<FileId, Storage>,
+    pub(super) retry_causes: BTreeMap<FileId, Storage>,
     /// When an operation last failed for lack of space.
     pub(super) full_at: Option<Time>,
     /// When the watcher thread last checked the directory.
@@ -44,8 +44,11 @@ pub(super) struct HealthState {
 
 impl DiskHealth {
     /// Creates the state for a directory that holds these files.
-    pub(super) fn new(names: BTreeSet<FileId>) -> Self {
-        Self { state: Mutex::new(HealthState { names, ..HealthState::default() }), blocked: AtomicBool::new(false) }
+    pub(super) fn new(expected_files: BTreeSet<FileId>) -> Self {
+        Self {
+            state: Mutex::new(HealthState { expected_files, ..HealthState::default() }),
+            is_blocked: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, HealthState> {
@@ -55,27 +58,27 @@ impl DiskHealth {
     /// All files that must exist, with the device and inode of those that are open and idle.
     pub(super) fn files(&self) -> Vec<(FileId, Option<(u64, u64)>)> {
         let state = self.state();
-        let inode = |id| state.open.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);
-        state.names.iter().map(|id| (*id, inode(*id))).collect()
+        let inode = |id| state.open_files.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);
+        state.expected_files.iter().map(|id| (*id, inode(*id))).collect()
     }
 
     /// Whether this file is among those that must exist.
-    pub(super) fn has(&self, id: FileId) -> bool {
-        self.state().names.contains(&id)
+    pub(super) fn expects(&self, id: FileId) -> bool {
+        self.state().expected_files.contains(&id)
     }
 
     /// Records the result of a check by the watcher thread. Returns whether writes became blocked or unblocked.
     pub(super) fn record_check(&self, now: Time, blocked: Option<Storage>) -> bool {
-        let was_blocked = self.blocked.swap(blocked.is_some(), Ordering::AcqRel);
+        let was_blocked = self.is_blocked.swap(blocked.is_some(), Ordering::AcqRel);
         let mut state = self.state();
         state.checked_at = now;
-        state.blocked = blocked;
-        was_blocked != state.blocked.is_some()
+        state.block_reason = blocked;
+        was_blocked != state.block_reason.is_some()
     }
 
     /// Whether all writes are blocked.
     pub(super) fn is_blocked(&self) -> bool {
-        self.blocked.load(Ordering::Acquire)
+        self.is_blocked.load(Ordering::Acquire)
     }
 
     /// Whether the directory accepts writes, or why not.
@@ -88,7 +91,7 @@ impl DiskHealth {
 
 impl HealthState {
     fn storage(&self, now: Time) -> Storage {
-        let full = self.full_at.filter(|at| now.since(*at) < FULL_FOR).map(|_| Storage::Full);
-        self.blocked.as_ref().or(self.refused.values().next()).cloned().or(full).unwrap_or_default()
+        let full = self.full_at.filter(|at| now.since(*at) < FULL_REPORT_DURATION).map(|_| Storage::Full);
+        self.block_reason.as_ref().or(self.retry_causes.values().next()).cloned().or(full).unwrap_or_default()
     }
 }

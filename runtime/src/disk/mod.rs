@@ -1,8 +1,8 @@
 //! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
 //! There are two worker threads. Each performs one operation at a time, and wakes the event loop when the operation is
-//! done. One writes the journal, in group commits. The other creates and removes files and writes snapshots: filling a
-//! segment with zeros takes hundreds of times as long as a group commit, and acknowledgements must not wait for it.
+//! done. One writes the journal, in group commits. The layout worker creates and removes files and writes snapshots:
+//! zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements must not wait for it.
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
 //! operations stay in order.
 //!
@@ -58,20 +58,20 @@ type Completion = (OpId, DiskResult, Option<Span>);
 /// preparation, one block of a snapshot, one removal and a few reads in progress.
 pub(crate) struct Disk {
     journal: Worker,
-    other: Worker,
-    done: Receiver<Completion>,
-    outstanding: Vec<(OpId, FileId, WorkerName)>,
+    layout: Worker,
+    completions: Receiver<Completion>,
+    outstanding: Vec<(OpId, FileId, WorkerKind)>,
     health: Arc<DiskHealth>,
     times: SyncTimes,
     sync_duration: Histogram,
-    pending: Gauge,
+    pending_operations: Gauge,
     _watch: Watch,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum WorkerName {
+enum WorkerKind {
     Journal,
-    Other,
+    Layout,
 }
 
 struct Worker {
@@ -91,20 +91,20 @@ impl Disk {
         waker: &Arc<Waker>,
         registry: &Registry,
     ) -> io::Result<Self> {
-        let (finished, done) = channel();
+        let (completion_sender, completions) = channel();
         let files = directory.files().map_err(|error| io::Error::other(error.to_string()))?;
         let names = files.into_iter().map(|(file, _)| file).collect();
         let files = Files::in_folder(directory.folder().clone(), persistence, names);
-        let worker = |name: &str| Worker::start(name, files.clone(), finished.clone(), waker.clone());
+        let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
         let buckets = Histogram::new(sync_times::BOUNDS_US.map(|bound| seconds(Span::micros(bound))));
         let help = "Time to write and sync a group commit of log records. Every write waits for it";
         Ok(Self {
             sync_duration: registry.declare("ios_disk_sync_duration_seconds", help, buckets),
-            pending: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
+            pending_operations: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
-            other: worker("disk-layout")?,
+            layout: worker("disk-layout")?,
             _watch: Watch::start(directory, files.health().clone(), waker.clone())?,
-            done,
+            completions,
             outstanding: Vec::new(),
             health: files.health().clone(),
             times: SyncTimes::default(),
@@ -118,7 +118,7 @@ impl Disk {
 
     /// Whether the data directory accepts writes, or why not.
     pub fn storage(&self, now: Time) -> Storage {
-        let workers = [&self.journal, &self.other];
+        let workers = [&self.journal, &self.layout];
         let is_stalled = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
         match self.health.storage(now) {
             Storage::Writable if is_stalled => Storage::Silent,
@@ -130,18 +130,18 @@ impl Disk {
     pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
         let earlier_op = self.outstanding.iter().find(|(_, outstanding, _)| *outstanding == file);
-        let name = match (earlier_op, &action) {
+        let kind = match (earlier_op, &action) {
             (Some((_, _, worker)), _) => *worker,
-            (None, action) if is_group_commit(action) => WorkerName::Journal,
-            (None, _) => WorkerName::Other,
+            (None, action) if is_group_commit(action) => WorkerKind::Journal,
+            (None, _) => WorkerKind::Layout,
         };
-        self.outstanding.push((op, file, name));
-        self.pending.set(self.outstanding.len() as u64);
-        let worker = self.worker(name);
+        self.outstanding.push((op, file, kind));
+        self.pending_operations.set(self.outstanding.len() as u64);
+        let worker = self.worker(kind);
         worker.busy_since.get_or_insert(now);
         let jobs = worker.jobs.as_ref().expect("workers end when the disk is dropped");
-        jobs.send((op, action)).expect("a worker ends only after its sender");
-        if name == WorkerName::Journal {
+        jobs.send((op, action)).expect("a worker runs until its job queue is closed");
+        if kind == WorkerKind::Journal {
             // The kernel may have scheduled the worker on this processor, although others are idle. Yielding lets the
             // worker start the write before the loop executes a large batch.
             std::thread::yield_now();
@@ -149,24 +149,24 @@ impl Disk {
     }
 
     /// The next completed operation, if any.
-    pub fn completed(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
-        let (op, result, took) = self.done.try_recv().ok()?;
-        if let Some(took) = took {
-            self.times.record(took);
-            self.sync_duration.observe(seconds(took));
+    pub fn next_completion(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
+        let (op, result, duration) = self.completions.try_recv().ok()?;
+        if let Some(duration) = duration {
+            self.times.record(duration);
+            self.sync_duration.observe(seconds(duration));
         }
         let position = self.outstanding.iter().position(|(outstanding, _, _)| *outstanding == op);
-        let (_, _, name) = self.outstanding.remove(position.expect("it was submitted"));
-        self.pending.set(self.outstanding.len() as u64);
-        let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == name);
-        self.worker(name).busy_since = has_more.then_some(now);
+        let (_, _, kind) = self.outstanding.remove(position.expect("a completed operation was submitted"));
+        self.pending_operations.set(self.outstanding.len() as u64);
+        let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == kind);
+        self.worker(kind).busy_since = has_more.then_some(now);
         Some((op, result))
     }
 
-    fn worker(&mut self, name: WorkerName) -> &mut Worker {
-        match name {
-            WorkerName::Journal => &mut self.journal,
-            WorkerName::Other => &mut self.other,
+    fn worker(&mut self, kind: WorkerKind) -> &mut Worker {
+        match kind {
+            WorkerKind::Journal => &mut self.journal,
+            WorkerKind::Layout => &mut self.layout,
         }
     }
 
@@ -187,17 +187,17 @@ fn is_group_commit(action: &DiskAction) -> bool {
 }
 
 impl Worker {
-    fn start(name: &str, files: Files, finished: Sender<Completion>, waker: Arc<Waker>) -> io::Result<Self> {
+    fn start(name: &str, files: Files, completion_sender: Sender<Completion>, waker: Arc<Waker>) -> io::Result<Self> {
         let (jobs, queue) = channel::<Job>();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             let mut clock = Clock::default();
-            let mut waiting = VecDeque::new();
-            while let Some((op, action)) = waiting.pop_front().or_else(|| queue.recv().ok()) {
-                let begun = clock.now();
-                let Some(result) = perform_until_accepted(&files, &action, &queue, &mut waiting) else { return };
-                let took = is_group_commit(&action).then(|| clock.now().since(begun));
+            let mut backlog = VecDeque::new();
+            while let Some((op, action)) = backlog.pop_front().or_else(|| queue.recv().ok()) {
+                let started_at = clock.now();
+                let Some(result) = perform_until_accepted(&files, &action, &queue, &mut backlog) else { return };
+                let duration = is_group_commit(&action).then(|| clock.now().since(started_at));
                 // The event loop may have ended.
-                let delivered = finished.send((op, result, took)).is_ok() && waker.wake().is_ok();
+                let delivered = completion_sender.send((op, result, duration)).is_ok() && waker.wake().is_ok();
                 if !delivered {
                     return;
                 }
@@ -207,20 +207,20 @@ impl Worker {
     }
 }
 
-/// Retries an operation until the system accepts it. Further jobs are collected in `waiting` meanwhile. Returns `None`
+/// Retries an operation until the system accepts it. Further jobs are collected in `backlog` meanwhile. Returns `None`
 /// if the worker has to end.
 fn perform_until_accepted(
     files: &Files,
     action: &DiskAction,
     queue: &Receiver<Job>,
-    waiting: &mut VecDeque<Job>,
+    backlog: &mut VecDeque<Job>,
 ) -> Option<DiskResult> {
     loop {
         if let Ok(result) = files.attempt(action) {
             return Some(result);
         }
         match queue.recv_timeout(RETRY_INTERVAL) {
-            Ok(job) => waiting.push_back(job),
+            Ok(job) => backlog.push_back(job),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return None,
         }
@@ -259,7 +259,7 @@ mod tests {
 
     fn fixture() -> Fixture {
         let root = tempfile::tempdir().unwrap();
-        let mut directory = Directory::make(root.path(), NodeId(0), 7).unwrap();
+        let mut directory = Directory::create(root.path(), NodeId(0), 7).unwrap();
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
         let disk = Disk::start(&mut directory, Persistence::Dsync, &waker, &Registry::default()).unwrap();
@@ -269,12 +269,12 @@ mod tests {
     impl Fixture {
         fn wait_for(&mut self, count: usize) -> Vec<(OpId, DiskResult)> {
             let mut events = Events::with_capacity(4);
-            let mut done = Vec::new();
-            while done.len() < count {
+            let mut completions = Vec::new();
+            while completions.len() < count {
                 self.poll.poll(&mut events, None).unwrap();
-                done.extend(std::iter::from_fn(|| self.disk.completed(Time::ZERO)));
+                completions.extend(std::iter::from_fn(|| self.disk.next_completion(Time::ZERO)));
             }
-            done
+            completions
         }
     }
 
@@ -288,8 +288,8 @@ mod tests {
         );
         fixture.disk.submit(Time::ZERO, OpId(2), write(0, b"new"));
         fixture.disk.submit(Time::ZERO, OpId(3), write(1, b"o"));
-        let done = fixture.wait_for(3);
-        assert_eq!(done, [1, 2, 3].map(|op| (OpId(op), DiskResult::Done)));
+        let completions = fixture.wait_for(3);
+        assert_eq!(completions, [1, 2, 3].map(|op| (OpId(op), DiskResult::Done)));
         let bytes = std::fs::read(fixture.root.path().join("log/00000001.seg")).unwrap();
         assert_eq!(&bytes[..4], b"now\0");
     }
@@ -302,6 +302,6 @@ mod tests {
         fixture.disk.submit(long_ago, OpId(1), DiskAction::Create { file: SEGMENT, size: 8, head: Bytes::new() });
         assert_eq!(fixture.disk.storage(now), Storage::Silent);
         fixture.wait_for(1);
-        assert_eq!(fixture.disk.journal.busy_since.or(fixture.disk.other.busy_since), None);
+        assert_eq!(fixture.disk.journal.busy_since.or(fixture.disk.layout.busy_since), None);
     }
 }

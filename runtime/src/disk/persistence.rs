@@ -31,7 +31,7 @@ impl Persistence {
 
     pub fn name(self) -> &'static str {
         let named = Self::ALL.iter().find(|(_, persistence)| *persistence == self);
-        named.expect("every one has a name").0
+        named.expect("every mode has a name").0
     }
 
     /// The name of the mode that replaces an obsolete mode from earlier versions or the prototype. The obsolete modes

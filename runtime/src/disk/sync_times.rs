@@ -8,7 +8,7 @@ pub(super) const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
-const WINDOW: u64 = 2048;
+const SAMPLES_PER_WINDOW: u64 = 2048;
 
 /// Slow group commits stop affecting the percentile this long after the last one.
 const SLOW_EXPIRY: Span = Span::secs(300);
@@ -18,24 +18,24 @@ const SLOW_EXPIRY: Span = Span::secs(300);
 pub struct SyncTimes {
     counts: [u64; BOUNDS_US.len() + 1],
     /// The counts at the start of the last two sampling windows, older first.
-    windows: [[u64; BOUNDS_US.len() + 1]; 2],
+    window_start_counts: [[u64; BOUNDS_US.len() + 1]; 2],
     /// Longest duration in the previous sampling window and in this one.
     longest_us: [u64; 2],
     /// Whether a group commit was slow since the last [`SyncTimes::expire`].
     was_slow: bool,
     /// When [`SyncTimes::expire`] last saw a slow group commit.
-    slow_at: Time,
+    last_slow_at: Time,
 }
 
 impl SyncTimes {
     /// Counts a group commit. Its duration is rounded up to whole microseconds.
-    pub fn record(&mut self, took: Span) {
-        let us = took.0.div_ceil(1000);
+    pub fn record(&mut self, duration: Span) {
+        let us = duration.0.div_ceil(1000);
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
         self.longest_us[1] = self.longest_us[1].max(us);
-        self.was_slow |= took > SLOW_SYNC;
-        if self.count().is_multiple_of(WINDOW) {
-            self.windows = [self.windows[1], self.counts];
+        self.was_slow |= duration > SLOW_SYNC;
+        if self.count().is_multiple_of(SAMPLES_PER_WINDOW) {
+            self.window_start_counts = [self.window_start_counts[1], self.counts];
             self.longest_us = [self.longest_us[1], 0];
         }
     }
@@ -44,16 +44,16 @@ impl SyncTimes {
     /// on an idle member.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
-            self.slow_at = now;
-        } else if now.since(self.slow_at) >= SLOW_EXPIRY && self.p99() > SLOW_SYNC {
-            (self.windows, self.longest_us) = ([self.counts; 2], [0; 2]);
+            self.last_slow_at = now;
+        } else if now.since(self.last_slow_at) >= SLOW_EXPIRY && self.p99() > SLOW_SYNC {
+            (self.window_start_counts, self.longest_us) = ([self.counts; 2], [0; 2]);
         }
     }
 
     /// The 99th percentile of the last few thousand group commits, or the second longest if there were only a few.
     /// Precise to a bucket, and never above the longest duration. Zero without any group commit.
     pub fn p99(&self) -> Span {
-        let recent = |bucket: usize| self.counts[bucket] - self.windows[0][bucket];
+        let recent = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
         let outliers = (count / 100).max(u64::from(count > 2));
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(times.p99(), Span::micros(100), "1% of group commits may be slower");
         times.record(Span::secs(2));
         assert_eq!(times.p99(), Span::secs(3), "two outliers exceed 1%; past the last bucket, the maximum is used");
-        (0..2 * WINDOW).for_each(|_| times.record(Span::micros(400)));
+        (0..2 * SAMPLES_PER_WINDOW).for_each(|_| times.record(Span::micros(400)));
         assert_eq!(times.p99(), Span::micros(400));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Open files can be written and synced even after their names were deleted. The process would not notice, and the data
 //! it acknowledged would be lost when it exits. So the directory counts as *gone* when
-//! - a file created by the journal no longer has its name, or another file has taken that name; or
+//! - a file created by the journal was unlinked, or replaced by another file of the same name; or
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
 //! Each rule compares the file behind a name with the file behind the open handle, both as they are *now*, by device
@@ -53,7 +53,7 @@ struct Watcher {
     folder: Folder,
     health: Arc<DiskHealth>,
     clock: Clock,
-    checks: u64,
+    check_count: u64,
 }
 
 impl Watch {
@@ -62,11 +62,11 @@ impl Watch {
         let (stop_sender, stop_receiver) = channel();
         let path = std::path::absolute(directory.path())?;
         let mut watcher =
-            Watcher { path, folder: directory.folder().clone(), health, clock: Clock::default(), checks: 0 };
+            Watcher { path, folder: directory.folder().clone(), health, clock: Clock::default(), check_count: 0 };
         std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || {
             while {
                 if watcher.check() && waker.wake().is_err() {
-                    tracing::debug!("the loop has ended");
+                    tracing::debug!("the event loop has ended");
                 }
                 stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             } {}
@@ -80,8 +80,8 @@ impl Watcher {
     fn check(&mut self) -> bool {
         // Errors are ignored here: the checks below and the real writes report their causes.
         let _ = self.probe();
-        let gone =
-            missing_file(&self.folder, &self.health).or_else(|| find_replacement(&self.path, self.folder.handle()));
+        let gone = describe_lost_file(&self.folder, &self.health)
+            .or_else(|| describe_lost_directory(&self.path, self.folder.handle()));
         let is_read_only =
             || fstatvfs(self.folder.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
         let blocked = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
@@ -89,17 +89,17 @@ impl Watcher {
     }
 
     fn probe(&mut self) -> io::Result<()> {
-        self.checks += 1;
+        self.check_count += 1;
         // Open a separate handle, because the system reports a failed sync only once for each handle.
         let directory = self.folder.parent_of(FileId::Identity)?;
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
-        if self.checks.is_multiple_of(CHECKS_PER_SYNC) { directory.sync_all() } else { Ok(()) }
+        if self.check_count.is_multiple_of(CHECKS_PER_SYNC) { directory.sync_all() } else { Ok(()) }
     }
 }
 
 /// Describes the first file that was deleted or replaced, if any.
-fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
+fn describe_lost_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     health.files().into_iter().find_map(|(id, inode)| {
         let problem = match folder.stat(id) {
             Ok(stat) => {
@@ -108,12 +108,12 @@ fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
             Err(error) => is_not_found(&error).then(|| format!("{id} was deleted")),
         };
         // The journal may have removed the file itself in the meantime.
-        problem.filter(|_| health.has(id))
+        problem.filter(|_| health.expects(id))
     })
 }
 
 /// If the directory is gone, describes the current state of its path.
-fn find_replacement(path: &Path, handle: &File) -> Option<String> {
+fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
     // A rename between the two checks would look like a loss, so the checks must fail three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
     (0..3).all(|_| is_lost()).then(|| match path.exists() {

@@ -7,7 +7,7 @@ use iosdb_core::message::{AlarmKind, Report, Role, Status};
 pub(super) struct Check {
     pub(super) name: &'static str,
     /// Why the check failed, or `None` if it passed.
-    pub(super) failed: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
 /// The checks that must pass for the member to serve clients and to count in a quorum.
@@ -18,8 +18,8 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
-    let check = |name, passes: bool, why: String| Check { name, failed: (!passes).then_some(why) };
-    let no_link = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
+    let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
+    let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));
     let disk_conditions = [
         conditions::DATA_DIRECTORY_GONE,
         conditions::DISK_FULL,
@@ -47,8 +47,8 @@ pub(super) fn health(report: &Report) -> [Check; 4] {
         (is_raised || is_full).then(|| format!("ALARM {kind}"))
     };
     [
-        Check { name: "NOSPACE", failed: alarm(AlarmKind::NoSpace) },
-        Check { name: "CORRUPT", failed: alarm(AlarmKind::Corrupt) },
+        Check { name: "NOSPACE", failure: alarm(AlarmKind::NoSpace) },
+        Check { name: "CORRUPT", failure: alarm(AlarmKind::Corrupt) },
         none_of(report, "log-space", &[conditions::LOG_FULL]),
         none_of(report, "certificate", &[conditions::CERTIFICATE_INVALID]),
     ]
@@ -56,5 +56,5 @@ pub(super) fn health(report: &Report) -> [Check; 4] {
 
 /// A check that passes if the member has none of these conditions.
 fn none_of(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
-    Check { name, failed: conditions.iter().find_map(|condition| condition.describe(report)) }
+    Check { name, failure: conditions.iter().find_map(|condition| condition.describe(report)) }
 }

@@ -23,7 +23,7 @@ use iosdb_store::text;
 pub(super) struct Command {
     pub(super) access: Access,
     pub(super) payload: Bytes,
-    pub(super) form: ReplyFormat,
+    pub(super) reply_format: ReplyFormat,
 }
 
 /// How to show the reply of the service.
@@ -44,19 +44,20 @@ pub(super) const METHODS: &str = "GET, HEAD, POST, OPTIONS";
 pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
         let why = "send a command with GET or POST; HEAD works for commands that only read";
-        return Err(Response::text(405, why).with("Allow", METHODS));
+        return Err(Response::text(405, why).with_header("Allow", METHODS));
     }
     let (access, payload) = parse(request)?;
     if request.method() == Method::HEAD && access == Access::Write {
-        return Err(Response::text(405, "HEAD must not change anything").with("Allow", "GET, POST"));
+        return Err(Response::text(405, "HEAD must not change anything").with_header("Allow", "GET, POST"));
     }
-    Ok(Command { access, form: ReplyFormat::Text(payload.clone()), payload })
+    Ok(Command { access, reply_format: ReplyFormat::Text(payload.clone()), payload })
 }
 
 /// Parses a command line from the body, or the words of one command from the path. The words in a path are already
 /// separated by slashes, so they can contain any bytes, and none of them can inject another command.
 fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
-    let path = request.uri().path().strip_prefix("/request").expect("the caller looked").trim_start_matches('/');
+    let path =
+        request.uri().path().strip_prefix("/request").expect("the router checked the prefix").trim_start_matches('/');
     let parsed = match (path.is_empty(), request.body().is_empty()) {
         (true, _) => {
             let why = "the line is not UTF-8; write other bytes with PUT /keys/NAME";
@@ -74,15 +75,15 @@ fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
 }
 
 /// The response for the outcome of a command.
-pub(super) fn answer(outcome: &Outcome, form: &ReplyFormat) -> Response {
+pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response {
     match outcome {
-        Outcome::Done { revision, reply } => match form {
+        Outcome::Done { revision, reply } => match reply_format {
             ReplyFormat::Text(request) => {
                 let (status, text) = match text::format_reply(request, reply) {
                     Ok(text) => (200, text),
                     Err(text) => (500, text),
                 };
-                Response::text(status, String::from_utf8_lossy(&text)).with("Ios-Revision", revision)
+                Response::text(status, String::from_utf8_lossy(&text)).with_header("Ios-Revision", revision)
             }
             ReplyFormat::Value => keys::value(reply),
             ReplyFormat::Written => keys::written(*revision, reply),

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request};
 use iosdb_core::{Revision, service::Access};
 use iosdb_gateway::percent_decoded;
-use iosdb_store::{Brief, Operation, OperationReply, Reply, Transaction, encode};
+use iosdb_store::{BriefReply, Operation, OperationReply, Reply, Transaction, encode};
 
 /// The path prefix that precedes a key's name.
 pub(super) const PREFIX: &str = "/keys/";
@@ -28,7 +28,7 @@ pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
 
 /// Parses a request for a key.
 pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
-    let name = request.uri().path().strip_prefix(PREFIX).expect("the caller looked");
+    let name = request.uri().path().strip_prefix(PREFIX).expect("the router checked the prefix");
     if name.is_empty() || request.uri().query().is_some() {
         let why = "the name of a key must follow /keys/; write a question mark in it as %3F, and a percent sign as %25";
         return Err(Response::text(400, why));
@@ -36,7 +36,7 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     let key =
         percent_decoded(name).ok_or_else(|| Response::text(400, "the name is not percent-encoded; write % as %25"))?;
     let create;
-    let (operation, form) = match *request.method() {
+    let (operation, reply_format) = match *request.method() {
         Method::GET | Method::HEAD => (Operation::get(&key), ReplyFormat::Value),
         Method::DELETE => (Operation::delete(&key), ReplyFormat::Written),
         Method::PUT if request.headers().contains_key("if-none-match") => {
@@ -44,14 +44,14 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
             (create.operation(), ReplyFormat::Written)
         }
         Method::PUT => (Operation::put(&key, request.body()), ReplyFormat::Written),
-        _ => return Err(Response::text(405, "a key is read, written or deleted").with("Allow", METHODS)),
+        _ => return Err(Response::text(405, "use GET, HEAD, PUT or DELETE for a key").with_header("Allow", METHODS)),
     };
     let access = if operation.writes() { Access::Write } else { Access::Read };
     if access == Access::Write {
         check_preconditions(request)?;
     }
-    let payload = encode(&[operation]).expect("one operation is a request");
-    Ok(Command { access, payload, form })
+    let payload = encode(&[operation]).expect("a single operation is a valid request");
+    Ok(Command { access, payload, reply_format })
 }
 
 /// Refuses partial writes (`Content-Range`) and all preconditions, except `If-None-Match: *` with PUT.
@@ -62,7 +62,7 @@ fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
     if unsupported.iter().any(|name| headers.contains_key(*name))
         || !headers.get_all("if-none-match").iter().all(is_create)
     {
-        let why = "not done: the only condition is If-None-Match: * with PUT, which writes a key that is not there";
+        let why = "not done: the only supported precondition is If-None-Match: * with PUT, which creates a key";
         return Err(Response::text(501, why));
     }
     Ok(())
@@ -72,7 +72,9 @@ fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
 pub(super) fn value(reply: &Bytes) -> Response {
     match first_outcome(reply) {
         Some(OperationReply::Found(found)) => match found.first() {
-            Some(pair) => Response::bytes(reply.slice_ref(pair.value)).with("Ios-Revision", pair.metadata.modified),
+            Some(pair) => {
+                Response::bytes(reply.slice_ref(pair.value)).with_header("Ios-Revision", pair.metadata.modified)
+            }
             None => Response::text(404, "key not found"),
         },
         _ => unexpected(),
@@ -82,13 +84,15 @@ pub(super) fn value(reply: &Bytes) -> Response {
 /// The response to a write that was executed at `revision`, or whose precondition failed.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first_outcome(reply)) {
-        (Ok(Reply::Brief(Brief::Done { held })), _) | (_, Some(OperationReply::Branch { held, .. })) => held,
+        (Ok(Reply::Brief(BriefReply::Done { succeeded })), _) | (_, Some(OperationReply::Branch { succeeded, .. })) => {
+            succeeded
+        }
         (_, Some(OperationReply::Written { .. } | OperationReply::Deleted(_))) => true,
         _ => return unexpected(),
     };
     match is_written {
-        true => Response::text(200, "OK").with("Ios-Revision", revision),
-        false => Response::text(412, "not done: the key is there"),
+        true => Response::text(200, "OK").with_header("Ios-Revision", revision),
+        false => Response::text(412, "not done: the key already exists"),
     }
 }
 
@@ -102,7 +106,7 @@ fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
 /// The response to an unexpected reply. This never happens with the requests made here: every stored value fits into a
 /// reply.
 fn unexpected() -> Response {
-    Response::text(500, "the store's answer does not fit the request")
+    Response::text(500, "the store's reply does not match the request")
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use http::{Method, Request, Uri};
 use iosdb_core::message::Report;
 use iosdb_gateway::{
     Scope, Version,
-    browsers::{self, Names},
+    browsers::{self, AllowedHosts},
 };
 
 /// What to do with a request.
@@ -28,11 +28,16 @@ pub(super) enum Route {
     Execute(Command),
 }
 
-const PATHS_HELP: &str = "there are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
+const PATHS_HELP: &str = "the paths are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
                          and POST /request with a line as its body";
 
-pub(super) fn route(request: &Request<Bytes>, scope: Scope, names: &Names, etcd_version: Version) -> Route {
+pub(super) fn route(
+    request: &Request<Bytes>,
+    scope: Scope,
+    allowed_hosts: &AllowedHosts,
+    etcd_version: Version,
+) -> Route {
     let path = request.uri().path();
     let is_key = path.starts_with(keys::PREFIX);
     let is_command = path == "/request" || path.starts_with("/request/");
@@ -42,7 +47,7 @@ pub(super) fn route(request: &Request<Bytes>, scope: Scope, names: &Names, etcd_
             (_, true) => command::METHODS,
             _ => "GET, HEAD, OPTIONS",
         };
-        return Route::Respond(Response::text(200, methods).with("Allow", methods));
+        return Route::Respond(Response::text(200, methods).with_header("Allow", methods));
     }
     if is_key || is_command {
         let command = match scope {
@@ -54,29 +59,29 @@ pub(super) fn route(request: &Request<Bytes>, scope: Scope, names: &Names, etcd_
             }
         };
         let checked = command.and_then(|command| {
-            let check = browsers::check(request, names, command.access);
+            let check = browsers::check(request, allowed_hosts, command.access);
             check.map(|()| command).map_err(|why| Response::text(403, why))
         });
         return checked.map_or_else(Route::Respond, Route::Execute);
     }
-    let probe = ["/livez", "/readyz"].into_iter().find(|probe| probes::is_below(path, probe));
+    let probe = ["/livez", "/readyz"].into_iter().find(|probe| probes::is_subpath(path, probe));
     Route::Respond(match probe.unwrap_or(path) {
         "/metrics" | "/livez" | "/readyz" | "/health" | "/version"
             if ![Method::GET, Method::HEAD].contains(request.method()) =>
         {
-            Response::text(405, format!("{path} is read with GET or HEAD")).with("Allow", "GET, HEAD, OPTIONS")
+            Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
         "/metrics" | "/readyz" | "/health" => return Route::Render,
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        _ => Response::text(404, format!("nothing is here; {PATHS_HELP}")),
+        _ => Response::text(404, format!("not found; {PATHS_HELP}")),
     })
 }
 
 /// The page for a request with the route [`Route::Render`].
 pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, registry: &Registry) -> Response {
     match uri.path() {
-        "/metrics" => Response::text(200, registry.render(diagnostics)).typed(metrics::CONTENT_TYPE),
+        "/metrics" => Response::text(200, registry.render(diagnostics)).with_content_type(metrics::CONTENT_TYPE),
         "/health" => health(uri, &diagnostics.report),
         _ => probes::readyz(uri, &diagnostics.report),
     }
@@ -86,11 +91,10 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, registry: &Registry) 
 pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {
-        path if probes::is_below(path, "/livez") => probes::livez(request.uri()),
+        path if probes::is_subpath(path, "/livez") => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        "/health" => {
-            Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{WHY}\"}}")).typed("application/json")
-        }
+        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{WHY}\"}}"))
+            .with_content_type("application/json"),
         path if path.starts_with("/request") || path.starts_with(keys::PREFIX) => {
             Response::text(503, format!("not done: {WHY}"))
         }
@@ -100,16 +104,16 @@ pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> 
 
 /// The response to `/version`, in etcd's format, with the version of Ios added.
 fn version(version: Version) -> Response {
-    let cluster = version.of_cluster();
+    let cluster = version.cluster_version();
     let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{cluster}\",\"ios\":\"{VERSION}\"}}");
-    Response::text(200, body).typed("application/json")
+    Response::text(200, body).with_content_type("application/json")
 }
 
 /// The response to `/health`, in etcd's format, where `health` is a string, not a boolean.
 fn health(uri: &Uri, report: &Report) -> Response {
     let extra = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
-    let failed = probes::included(uri, report).into_iter().chain(extra).find_map(|check| check.failed);
-    let (status, health) = if failed.is_none() { (200, "true") } else { (503, "false") };
-    let body = serde_json::json!({"health": health, "reason": failed.unwrap_or_default()}).to_string();
-    Response::text(status, body).typed("application/json")
+    let failure = probes::included_checks(uri, report).into_iter().chain(extra).find_map(|check| check.failure);
+    let (status, health) = if failure.is_none() { (200, "true") } else { (503, "false") };
+    let body = serde_json::json!({"health": health, "reason": failure.unwrap_or_default()}).to_string();
+    Response::text(status, body).with_content_type("application/json")
 }

@@ -41,14 +41,14 @@ pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
 }
 
 /// The readiness checks, minus those that the query excludes by name or by group.
-pub(super) fn included(uri: &Uri, report: &Report) -> Vec<Check> {
+pub(super) fn included_checks(uri: &Uri, report: &Report) -> Vec<Check> {
     let is_included =
         |check: &Check| !group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
     checks::readiness(report).into_iter().filter(is_included).collect()
 }
 
 /// Whether `path` is `page` or a subpath of it.
-pub(super) fn is_below(path: &str, page: &str) -> bool {
+pub(super) fn is_subpath(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -56,20 +56,20 @@ pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
     let etcd_checks = |ios_checks: &[Check]| {
         [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
             let mut in_group = ios_checks.iter().filter(|check| group(check, report) == Some(name));
-            Check { name, failed: in_group.find_map(|check| check.failed.clone()) }
+            Check { name, failure: in_group.find_map(|check| check.failure.clone()) }
         })
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
         let ios_checks = checks::readiness(report);
         return single_check(uri, name, etcd_checks(&ios_checks).into_iter().chain(ios_checks).collect());
     }
-    let ios_checks = included(uri, report);
+    let ios_checks = included_checks(uri, report);
     let groups = etcd_checks(&ios_checks).into_iter().filter(|check| !is_excluded(uri, check.name));
     respond(uri, &groups.collect::<Vec<_>>(), &ios_checks)
 }
 
 pub(super) fn livez(uri: &Uri) -> Response {
-    let mut checks = vec![Check { name: SERIALIZABLE_READ, failed: None }];
+    let mut checks = vec![Check { name: SERIALIZABLE_READ, failure: None }];
     if let Some(name) = uri.path().strip_prefix("/livez/") {
         return single_check(uri, name, checks);
     }
@@ -82,13 +82,13 @@ fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     let names: Vec<&str> = checks.iter().map(|check| check.name).collect();
     match checks.into_iter().find(|check| check.name == name) {
         Some(check) => respond(uri, &[], &[check]),
-        None => Response::text(404, format!("there is no such check; there are {}", names.join(", "))),
+        None => Response::text(404, format!("unknown check; the checks are {}", names.join(", "))),
     }
 }
 
 /// The response for `checks`. The `groups` are only listed, and do not affect the status.
 fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
-    let failed: Vec<&str> = checks.iter().filter(|check| check.failed.is_some()).map(|check| check.name).collect();
+    let failed: Vec<&str> = checks.iter().filter(|check| check.failure.is_some()).map(|check| check.name).collect();
     let (status, verdict) = match failed.is_empty() {
         true => (200, "ok".to_owned()),
         false => (503, format!("not ready: {}", failed.join(", "))),
@@ -96,7 +96,7 @@ fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
     if query_values(uri, "verbose").next().is_none() {
         return Response::text(status, verdict);
     }
-    let lines = groups.iter().chain(checks).map(|check| match &check.failed {
+    let lines = groups.iter().chain(checks).map(|check| match &check.failure {
         None => format!("[+]{} ok\n", check.name),
         Some(why) => format!("[-]{} failed: {why}\n", check.name),
     });

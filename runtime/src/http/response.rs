@@ -29,12 +29,12 @@ impl Response {
     }
 
     /// Changes the content type.
-    pub(super) fn typed(self, content_type: &'static str) -> Self {
+    pub(super) fn with_content_type(self, content_type: &'static str) -> Self {
         Self { content_type, ..self }
     }
 
     /// Adds a header. The value must not contain line breaks.
-    pub(super) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+    pub(super) fn with_header(mut self, name: &'static str, value: impl ToString) -> Self {
         self.headers.push((name, value.to_string()));
         self
     }

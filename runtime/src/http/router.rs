@@ -22,9 +22,9 @@ pub(crate) struct Router {
     participant_read: bool,
     version: Version,
     /// The reply format of each command that has no outcome yet.
-    commands: BTreeMap<HttpRequestId, ReplyFormat>,
+    pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
     /// Requests that wait for [`Router::render_pages`].
-    pages: Vec<(HttpRequestId, Uri)>,
+    pending_pages: Vec<(HttpRequestId, Uri)>,
     metrics: Registry,
     connections: Gauge,
     watches: Gauge,
@@ -38,15 +38,15 @@ impl Router {
         Self {
             participant_read,
             version,
-            commands: BTreeMap::new(),
-            pages: Vec::new(),
+            pending_commands: BTreeMap::new(),
+            pending_pages: Vec::new(),
             metrics: metrics.clone(),
             connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
             watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
             responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
             reload_failures: metrics.counter(
                 "ios_tls_reload_failures_total",
-                "Grows each second while the TLS files are changed and unusable. The old ones stay in use",
+                "Grows each second while the changed TLS files cannot be loaded. The old ones stay in use",
             ),
         }
     }
@@ -55,14 +55,14 @@ impl Router {
     /// the leader.
     pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, is_follower: bool) {
         for (id, outcome) in gateway.take_outcomes() {
-            if let Some(form) = self.commands.remove(&id) {
-                gateway.respond_to(id, command::answer(&outcome, &form).into_http());
+            if let Some(reply_format) = self.pending_commands.remove(&id) {
+                gateway.respond_to(id, command::answer(&outcome, &reply_format).into_http());
             }
         }
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
-            match pages::route(&request, scope, gateway.names(), self.version) {
+            match pages::route(&request, scope, gateway.allowed_hosts(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
-                Route::Render => self.pages.push((id, request.uri().clone())),
+                Route::Render => self.pending_pages.push((id, request.uri().clone())),
                 Route::Execute(command) => {
                     let execution_mode = match command.access {
                         Access::Read if is_follower && self.participant_read => {
@@ -70,7 +70,7 @@ impl Router {
                         }
                         access => access.into(),
                     };
-                    self.commands.insert(id, command.form);
+                    self.pending_commands.insert(id, command.reply_format);
                     gateway.execute(now, id, caller, execution_mode, command.payload, now + COMMAND_TIMEOUT);
                 }
             }
@@ -86,12 +86,12 @@ impl Router {
 
     /// Whether requests wait for [`Router::render_pages`].
     pub(crate) fn needs_diagnostics(&self) -> bool {
-        !self.pages.is_empty()
+        !self.pending_pages.is_empty()
     }
 
     /// Answers the requests for health and metrics. `reload_failures` is the number of failed certificate reloads.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics, reload_failures: u64) {
-        if self.pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
+        if self.pending_pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
             // The gateway and the certificates keep their own counters, which are copied here.
             self.connections.set(gateway.connections() as u64);
             self.watches.set(gateway.watches() as u64);
@@ -100,17 +100,17 @@ impl Router {
             }
             self.reload_failures.inner().store(reload_failures, Ordering::Relaxed);
         }
-        for (id, uri) in self.pages.drain(..) {
+        for (id, uri) in self.pending_pages.drain(..) {
             gateway.respond_to(id, pages::render(&uri, diagnostics, &self.metrics).into_http());
         }
     }
 
     /// The node has stopped: answers all requests that wait for it.
     pub(crate) fn stop(&mut self, gateway: &mut Gateway) {
-        for id in std::mem::take(&mut self.commands).into_keys() {
+        for id in std::mem::take(&mut self.pending_commands).into_keys() {
             gateway.respond_to(id, Response::text(504, "outcome unknown: this member is stopping").into_http());
         }
-        for (id, _) in self.pages.drain(..) {
+        for (id, _) in self.pending_pages.drain(..) {
             gateway.respond_to(id, Response::text(503, "not ready: this member is stopping").into_http());
         }
     }

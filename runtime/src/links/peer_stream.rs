@@ -11,7 +11,7 @@ use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
 
 /// Maximum number of bytes queued for the socket. Bulk data accounts for at most one send window of them.
-const UNSENT_MAX: usize = 16 << 20;
+const UNSENT_BYTES_MAX: usize = 16 << 20;
 
 /// An event for the node.
 pub(super) enum LinkEvent {
@@ -34,7 +34,7 @@ impl PeerStream {
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
     pub(super) fn push_control(&mut self, chunks: &[Bytes]) -> bool {
-        let has_room = self.pipe.queued() < UNSENT_MAX;
+        let has_room = self.pipe.queued() < UNSENT_BYTES_MAX;
         if has_room {
             self.pipe.push_chunks(chunks);
         }
@@ -56,7 +56,7 @@ impl PeerStream {
     /// Queues a bulk frame. Returns false if there is no room for it.
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
-        let has_room = self.pipe.queued() < UNSENT_MAX && self.outbox.push(chunks.clone(), length);
+        let has_room = self.pipe.queued() < UNSENT_BYTES_MAX && self.outbox.push(chunks.clone(), length);
         self.release_bulk(now);
         has_room
     }
@@ -64,7 +64,7 @@ impl PeerStream {
     /// Queues as much bulk data for the socket as the send window permits.
     fn release_bulk(&mut self, now: Time) {
         while let Some(piece) = self.outbox.next(now) {
-            self.pipe.push(Encoded::Piece(&piece.head()));
+            self.pipe.push(Encoded::Contiguous(&piece.head()));
             let (mut to_skip, mut remaining) = (piece.range.start, piece.range.len());
             for chunk in piece.frame.as_deref().unwrap_or_default() {
                 let start = to_skip.min(chunk.len());
@@ -76,45 +76,45 @@ impl PeerStream {
     }
 
     /// Reads up to the byte limit per connection and loop iteration, and appends the resulting events to
-    /// `arrivals`. A peer that is not `identified` must begin with a message, so that an unknown sender cannot fill the
+    /// `events`. An unidentified peer must begin with a message, so that an unknown sender cannot fill the
     /// send queue with acknowledgements.
     pub(super) fn read(
         &mut self,
         now: Time,
-        mut identified: bool,
+        mut is_identified: bool,
         buffer: &mut ReadBuffer,
-        arrivals: &mut Vec<LinkEvent>,
+        events: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox } = self;
         let (mut acks_owed, mut transfer_reported) = (0, false);
-        let read = pipe.read_share(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
+        let read = pipe.read_with_budget(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {
-                        identified = true;
-                        arrivals.push(LinkEvent::Message(message));
+                        is_identified = true;
+                        events.push(LinkEvent::Message(message));
                         false
                     }
-                    _ if !identified => return Err(StreamError::Frame(FrameError::Piece)),
+                    _ if !is_identified => return Err(StreamError::Frame(FrameError::Piece)),
                     Received::Piece { wants_ack, has_backlog } => {
                         acks_owed += usize::from(wants_ack);
                         if has_backlog {
-                            outbox.peer_has_backlog(now);
+                            outbox.on_peer_backlog(now);
                         }
                         has_backlog
                     }
-                    Received::Ack => outbox.acked(now),
+                    Received::Ack => outbox.on_ack(now),
                 };
                 if is_transferring && !std::mem::replace(&mut transfer_reported, true) {
-                    arrivals.push(LinkEvent::Transferring);
+                    events.push(LinkEvent::Transferring);
                 }
             }
             Ok(())
         });
         // A correct peer waits for the acknowledgements of its pieces, so only a peer that reads nothing can exceed
         // this limit.
-        if self.pipe.queued() < 4 * UNSENT_MAX {
-            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
+        if self.pipe.queued() < 4 * UNSENT_BYTES_MAX {
+            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PIECE_ACK)));
             self.release_bulk(now);
         }
         read

@@ -33,7 +33,7 @@ use iosdb_core::{
     wire::{FrameError, Kind},
 };
 use iosdb_net::{
-    IoBatch, Listener, LogLimiter, Pipe, ReadBuffer, Slab, StreamError, list_once,
+    IoBatch, Listener, LogLimiter, Pipe, ReadBuffer, Slab, StreamError, enqueue_once,
     names::{Address, Resolver},
 };
 use mio::{Registry, Waker, event::Event, net::TcpStream};
@@ -65,7 +65,7 @@ const BACKOFF_MAX: Span = Span::millis(1000);
 pub(crate) struct Peers {
     me: NodeId,
     /// The addresses in this member's configuration file.
-    listed: BTreeMap<NodeId, String>,
+    configured_addresses: BTreeMap<NodeId, String>,
     /// The timing options of this member, from which links derive their send windows.
     options: Options,
     listener: Listener,
@@ -75,27 +75,27 @@ pub(crate) struct Peers {
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
     /// No deadline is earlier than this time. It is recomputed when it has passed.
-    due: Time,
+    next_deadline: Time,
     /// For each peer, the connection that carries its messages.
-    up: BTreeMap<NodeId, u64>,
+    links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
-    names: Resolver<NodeId>,
+    resolver: Resolver<NodeId>,
     io_batch: IoBatch,
     /// Messages of the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     dropped: Counter,
     reachability: Reachability,
-    unidentified_closed: LogLimiter,
-    setup_failures: LogLimiter,
+    unidentified_close_log: LogLimiter,
+    setup_failure_log: LogLimiter,
 }
 
 struct Socket {
     stream: PeerStream,
     state: LinkState,
     /// Whether the connection is listed in `Peers::ready`.
-    ready: bool,
+    is_ready: bool,
     /// Whether the connection is listed in `Peers::unsent`.
-    unsent: bool,
+    has_unsent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +110,7 @@ struct Dial {
     /// Connection attempts use these addresses round-robin. The list is never empty.
     addresses: Vec<Address>,
     /// Target of the last attempt, once its name was resolved.
-    tried: Option<SocketAddr>,
+    last_address: Option<SocketAddr>,
     attempts: usize,
     backoff: Span,
     /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
@@ -132,22 +132,22 @@ impl Peers {
         let help = "Messages to other members that were dropped because a send queue was full";
         let mut peers = Self {
             me,
-            listed: addresses.clone(),
+            configured_addresses: addresses.clone(),
             options: options.clone(),
             listener,
             sockets: Slab::default(),
             ready: Vec::new(),
             unsent: Vec::new(),
-            due: Time::ZERO,
-            up: BTreeMap::new(),
+            next_deadline: Time::ZERO,
+            links: BTreeMap::new(),
             dials: BTreeMap::new(),
-            names: Resolver::new(waker.clone()),
+            resolver: Resolver::new(waker.clone()),
             io_batch: IoBatch::with_min(2),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             reachability: Reachability::default(),
-            unidentified_closed: LogLimiter::default(),
-            setup_failures: LogLimiter::default(),
+            unidentified_close_log: LogLimiter::default(),
+            setup_failure_log: LogLimiter::default(),
         };
         peers.set_members(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
@@ -157,34 +157,37 @@ impl Peers {
     /// behind in the log, so it also dials the other members in the file. Established links stay.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
         let members_now: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
-        let further: NodeSet = self.listed.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
+        let other_configured_peers: NodeSet =
+            self.configured_addresses.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
         let mut before = std::mem::take(&mut self.dials);
         self.reachability.retain(members_now);
-        for peer in members_now.union(further).iter() {
-            // Skip a listed address that now belongs to another member: connecting to it would replace the working link
-            // to that member.
-            let listed = self.listed.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
-            let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(listed).collect();
+        for peer in members_now.union(other_configured_peers).iter() {
+            // Skip a configured address that now belongs to another member: connecting to it would replace the
+            // working link to that member.
+            let configured =
+                self.configured_addresses.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
+            let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(configured).collect();
             if votes {
                 self.reachability.add(now, peer, texts.first().filter(|_| peer < self.me).map(|text| (*text).clone()));
             }
-            let is_up = self.up.contains_key(&peer);
+            let is_up = self.links.contains_key(&peer);
             if is_up {
-                self.reachability.reached(now, peer);
+                self.reachability.record_hello(now, peer);
             }
             let addresses: Vec<Address> = texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
                 let first_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
-                let (tried, next_at) = before.remove(&peer).map_or((None, Some(first_at)), |it| (it.tried, it.next_at));
+                let (last_address, next_at) =
+                    before.remove(&peer).map_or((None, Some(first_at)), |it| (it.last_address, it.next_at));
                 let next_at = next_at.filter(|_| !is_up);
-                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, backoff: BACKOFF_MIN, next_at });
+                self.dials.insert(peer, Dial { addresses, last_address, attempts: 0, backoff: BACKOFF_MIN, next_at });
             }
         }
         if !votes {
             // A learner cannot tell which of its known members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
-        self.due = Time::ZERO;
+        self.next_deadline = Time::ZERO;
     }
 
     /// The listening socket, to register it with a poll.
@@ -195,16 +198,16 @@ impl Peers {
     /// Records that the poll reported waiting connections.
     pub(crate) fn listener_ready(&mut self) {
         self.listener.ready();
-        self.due = Time::ZERO;
+        self.next_deadline = Time::ZERO;
     }
 
     /// Records a readiness event of one connection.
     pub(crate) fn ready(&mut self, number: u64, event: &Event) {
         if let Some(socket) = self.sockets.get_mut(number) {
             socket.stream.pipe.ready(event);
-            list_once(&mut self.ready, &mut socket.ready, number);
+            enqueue_once(&mut self.ready, &mut socket.is_ready, number);
             if socket.stream.pipe.queued() > 0 {
-                list_once(&mut self.unsent, &mut socket.unsent, number);
+                enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
             }
         }
     }
@@ -217,7 +220,7 @@ impl Peers {
     /// Number of links that carry messages.
     #[cfg(test)]
     pub(crate) fn links_up(&self) -> usize {
-        self.up.len()
+        self.links.len()
     }
 
     /// Whether [`Peers::turn`] has work to do even without an event.
@@ -227,7 +230,7 @@ impl Peers {
 
     /// When [`Peers::turn`] is due even without an event.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        (self.due < Time::NEVER).then_some(self.due)
+        (self.next_deadline < Time::NEVER).then_some(self.next_deadline)
     }
 
     /// Accepts, connects, reads, and closes connections that have timed out. Inputs for the core are appended to
@@ -239,7 +242,7 @@ impl Peers {
         read_buffer: &mut ReadBuffer,
         inputs: &mut VecDeque<Input>,
     ) {
-        if self.due <= now {
+        if self.next_deadline <= now {
             self.accept(now, registry, inputs);
             self.dial(now, registry);
             self.reachability.warn(now);
@@ -257,20 +260,20 @@ impl Peers {
     /// Marks connections whose deadline has passed as ready, and computes the next deadline.
     fn update_deadline(&mut self, now: Time) {
         let deadlines = [self.listener.deadline(), self.reachability.deadline()];
-        self.due = deadlines.into_iter().flatten().min().unwrap_or(Time::NEVER);
+        self.next_deadline = deadlines.into_iter().flatten().min().unwrap_or(Time::NEVER);
         for (number, socket) in self.sockets.iter_mut() {
             match socket.state {
                 LinkState::Dialing { deadline, .. } | LinkState::Unidentified { deadline } if deadline > now => {
-                    self.due = self.due.min(deadline);
+                    self.next_deadline = self.next_deadline.min(deadline);
                 }
                 LinkState::Dialing { .. } | LinkState::Unidentified { .. } => {
-                    list_once(&mut self.ready, &mut socket.ready, number);
+                    enqueue_once(&mut self.ready, &mut socket.is_ready, number);
                 }
                 LinkState::Up { .. } => {}
             }
         }
         for at in self.dials.values().filter_map(|dial| dial.next_at) {
-            self.due = self.due.min(at);
+            self.next_deadline = self.next_deadline.min(at);
         }
     }
 
@@ -279,14 +282,14 @@ impl Peers {
         let bulk = is_bulk.then(|| Arc::from(chunks));
         for peer in to.iter() {
             // Without a link the message is lost, which the protocol tolerates.
-            let Some(number) = self.up.get(&peer) else { continue };
+            let Some(number) = self.links.get(&peer) else { continue };
             let socket = self.sockets.get_mut(*number).expect("links that are up have a socket");
             let is_queued = match &bulk {
                 Some(chunks) => socket.stream.push_bulk(now, chunks),
                 None => socket.stream.push_control(chunks),
             };
             if is_queued {
-                list_once(&mut self.unsent, &mut socket.unsent, *number);
+                enqueue_once(&mut self.unsent, &mut socket.has_unsent, *number);
                 continue;
             }
             let dropped = self.dropped.inc() + 1;
@@ -304,10 +307,10 @@ impl Peers {
     /// the first peer to get it might be woken on this processor and delay the others.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
-        self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.piece()));
+        self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.batch_write_data()));
         for (at, number) in unsent.drain(..).enumerate() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
-            socket.unsent = false;
+            socket.has_unsent = false;
             if let Err(lost) = socket.stream.pipe.flush(self.io_batch.sent(at)) {
                 self.close(now, number, &lost.to_string(), inputs);
             }
@@ -323,23 +326,23 @@ impl Peers {
             });
             let unidentified: Vec<(Time, u64)> = unidentified.collect();
             if unidentified.len() >= UNIDENTIFIED_MAX {
-                let (_, oldest) = unidentified.into_iter().min().expect("there are some");
+                let (_, oldest) = unidentified.into_iter().min().expect("the list is not empty");
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
             let state = LinkState::Unidentified { deadline: now + HELLO_TIMEOUT };
-            if let Err(error) = self.adopt(pipe, state, registry)
-                && let Some(suppressed) = self.setup_failures.record(now)
+            if let Err(error) = self.register_socket(pipe, state, registry)
+                && let Some(suppressed) = self.setup_failure_log.record(now)
             {
                 tracing::warn!(%address, %error, suppressed, "could not set up a connection to the peer port");
             }
         }
     }
 
-    fn adopt(&mut self, pipe: Pipe, state: LinkState, registry: &Registry) -> io::Result<()> {
+    fn register_socket(&mut self, pipe: Pipe, state: LinkState, registry: &Registry) -> io::Result<()> {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
         stream.pipe.register(registry, Source::Peer(number).token())?;
-        self.sockets.insert(Socket { stream, state, ready: false, unsent: false });
+        self.sockets.insert(Socket { stream, state, is_ready: false, has_unsent: false });
         Ok(())
     }
 
@@ -348,22 +351,22 @@ impl Peers {
         let is_due = |dial: &Dial| dial.next_at.is_some_and(|at| at <= now);
         let due: Vec<NodeId> = self.dials.iter().filter(|(_, dial)| is_due(dial)).map(|(peer, _)| *peer).collect();
         for peer in due {
-            let dial = self.dials.get_mut(&peer).expect("it is due");
-            (dial.next_at, dial.tried) = (None, None);
+            let dial = self.dials.get_mut(&peer).expect("a due peer has a dial entry");
+            (dial.next_at, dial.last_address) = (None, None);
             dial.attempts = dial.attempts.wrapping_add(1);
             match &dial.addresses[dial.attempts.wrapping_sub(1) % dial.addresses.len()] {
                 Address::Fixed(address) => {
                     let address = *address;
                     self.connect(now, peer, &[address], registry);
                 }
-                Address::Named(name) => self.names.start(peer, name),
+                Address::Named(name) => self.resolver.start(peer, name),
             }
         }
     }
 
     /// Connects to the peers whose names were resolved.
     fn dial_resolved(&mut self, now: Time, registry: &Registry) {
-        while let Some((name, peers, found)) = self.names.next_result() {
+        while let Some((name, peers, found)) = self.resolver.next_result() {
             match found {
                 Ok(addresses) => peers.into_iter().for_each(|peer| self.connect(now, peer, &addresses, registry)),
                 Err(error) => {
@@ -379,12 +382,12 @@ impl Peers {
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
-        dial.tried = Some(address);
-        let begun = TcpStream::connect(address);
+        dial.last_address = Some(address);
+        let connect_result = TcpStream::connect(address);
         let deadline = now + CONNECT_TIMEOUT;
-        self.due = self.due.min(deadline);
-        if let Err(error) =
-            begun.and_then(|socket| self.adopt(Pipe::new(socket), LinkState::Dialing { peer, deadline }, registry))
+        self.next_deadline = self.next_deadline.min(deadline);
+        if let Err(error) = connect_result
+            .and_then(|socket| self.register_socket(Pipe::new(socket), LinkState::Dialing { peer, deadline }, registry))
         {
             self.dial_failed(now, peer, &error.to_string());
         }
@@ -392,14 +395,14 @@ impl Peers {
 
     /// Records a failed attempt and schedules the next.
     fn dial_failed(&mut self, now: Time, peer: NodeId, why: &str) {
-        if self.up.contains_key(&peer) {
+        if self.links.contains_key(&peer) {
             // The peer has connected meanwhile.
             return;
         }
-        let tried = self.dials.get(&peer).and_then(|dial| dial.tried);
-        let why = tried.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
+        let last_address = self.dials.get(&peer).and_then(|dial| dial.last_address);
+        let why = last_address.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
         tracing::debug!(%peer, why, "failed to connect");
-        self.reachability.failed(now, peer, &why);
+        self.reachability.record_failure(now, peer, &why);
         self.retry(now, peer);
     }
 
@@ -408,22 +411,22 @@ impl Peers {
             let at = now + if peer < self.me { dial.backoff } else { BACKOFF_MAX };
             dial.next_at = Some(at);
             dial.backoff = dial.backoff.times(2).min(BACKOFF_MAX);
-            self.due = self.due.min(at);
+            self.next_deadline = self.next_deadline.min(at);
         }
     }
 
     /// Finishes connecting if necessary, checks the deadline, and reads from one connection.
     fn advance(&mut self, now: Time, number: u64, read_buffer: &mut ReadBuffer, inputs: &mut VecDeque<Input>) {
         let Some(socket) = self.sockets.get_mut(number) else { return };
-        socket.ready = false;
+        socket.is_ready = false;
         match socket.state {
-            LinkState::Dialing { peer, .. } if self.up.contains_key(&peer) => {
+            LinkState::Dialing { peer, .. } if self.links.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            LinkState::Dialing { peer, deadline } => match socket.stream.pipe.establish() {
+            LinkState::Dialing { peer, deadline } => match socket.stream.pipe.finish_connect() {
                 Ok(true) => {
                     self.link_up(now, number, peer, inputs);
-                    self.reachability.failed(now, peer, "the port is open, but no member has sent a Hello");
+                    self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
                 }
                 Ok(false) if now < deadline => return,
                 Ok(false) => return self.close(now, number, "no answer", inputs),
@@ -448,29 +451,35 @@ impl Peers {
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         let mut received = std::mem::take(&mut self.received);
-        let socket = self.sockets.get_mut(number).expect("the caller has it");
+        let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
         let read = socket.stream.read(now, matches!(socket.state, LinkState::Up { .. }), read_buffer, &mut received);
         if matches!(read, Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
             socket.stream.reject_client();
         }
         if socket.stream.pipe.is_readable() {
-            list_once(&mut self.ready, &mut socket.ready, number);
+            enqueue_once(&mut self.ready, &mut socket.is_ready, number);
         }
         if socket.stream.pipe.queued() > 0 {
-            list_once(&mut self.unsent, &mut socket.unsent, number);
+            enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
         }
-        let taken = received.drain(..).try_for_each(|arrival| self.take(now, number, arrival, inputs));
+        let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
-        taken.and(read.map_err(|lost| lost.to_string()))
+        handled.and(read.map_err(|lost| lost.to_string()))
     }
 
     /// Handles one received event. An error means that the sender is not the expected peer, and closes the connection.
-    fn take(&mut self, now: Time, number: u64, arrival: LinkEvent, inputs: &mut VecDeque<Input>) -> Result<(), String> {
-        let sender = match &arrival {
+    fn handle_event(
+        &mut self,
+        now: Time,
+        number: u64,
+        event: LinkEvent,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), String> {
+        let sender = match &event {
             LinkEvent::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
-        let state = self.sockets.get(number).expect("it has just been read from").state;
+        let state = self.sockets.get(number).expect("the socket was just read").state;
         let from = match (state, sender) {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
@@ -486,12 +495,12 @@ impl Peers {
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
         if sender.is_some() {
-            self.reachability.reached(now, from);
+            self.reachability.record_hello(now, from);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
             dial.backoff = BACKOFF_MIN;
         }
-        inputs.push_back(match arrival {
+        inputs.push_back(match event {
             LinkEvent::Message(message) => Input::Peer { from, message },
             LinkEvent::Transferring => Input::Transferring { peer: from },
         });
@@ -500,22 +509,23 @@ impl Peers {
 
     fn has_room_for(&self, peer: NodeId) -> bool {
         let is_non_member = |peer: &NodeId| !self.dials.contains_key(peer);
-        !is_non_member(&peer) || self.up.keys().filter(|up| **up != peer && is_non_member(up)).count() < NON_MEMBERS_MAX
+        !is_non_member(&peer)
+            || self.links.keys().filter(|up| **up != peer && is_non_member(up)).count() < NON_MEMBERS_MAX
     }
 
     fn link_up(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
-        if let Some(old) = self.up.get(&peer).copied() {
+        if let Some(old) = self.links.get(&peer).copied() {
             self.close(now, old, "the peer connected again", inputs);
         }
-        let socket = self.sockets.get_mut(number).expect("it just spoke");
+        let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
         let pipe = &socket.stream.pipe;
         if let Err(error) = pipe.keep_alive(KEEPALIVE_AFTER).and_then(|()| pipe.set_timeout(TCP_TIMEOUT))
-            && let Some(suppressed) = self.setup_failures.record(now)
+            && let Some(suppressed) = self.setup_failure_log.record(now)
         {
             tracing::warn!(%peer, %error, suppressed, "cannot set the timeouts of a link");
         }
         socket.state = LinkState::Up { peer };
-        self.up.insert(peer, number);
+        self.links.insert(peer, number);
         if let Some(dial) = self.dials.get_mut(&peer) {
             dial.next_at = None;
         }
@@ -524,18 +534,18 @@ impl Peers {
     }
 
     fn close(&mut self, now: Time, number: u64, why: &str, inputs: &mut VecDeque<Input>) {
-        let socket = self.sockets.remove(number).expect("closed once");
+        let socket = self.sockets.remove(number).expect("a socket is closed only once");
         match socket.state {
             LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, why),
             LinkState::Unidentified { .. } => {
-                if let Some(suppressed) = self.unidentified_closed.record(now) {
+                if let Some(suppressed) = self.unidentified_close_log.record(now) {
                     tracing::warn!(why, suppressed, "closed a connection to the peer port");
                 }
             }
             LinkState::Up { peer } => {
                 tracing::debug!(%peer, why, "link down");
-                self.reachability.failed(now, peer, why);
-                self.up.remove(&peer);
+                self.reachability.record_failure(now, peer, why);
+                self.links.remove(&peer);
                 inputs.push_back(Input::Link { peer, up: false });
                 self.retry(now, peer);
             }

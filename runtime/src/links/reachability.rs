@@ -1,6 +1,6 @@
 //! Logs which members cannot be reached, at which address, and why.
 //!
-//! A restarting member is down for a few seconds, so nothing is logged within [`GRACE`]. After that a warning is
+//! A restarting member is down for a few seconds, so nothing is logged within [`GRACE_PERIOD`]. After that a warning is
 //! logged, and repeated with exponential backoff up to an hour. Another line is logged when the member is reached
 //! again. *Reached* means that the member has sent a Hello: an open port is not enough, because it might belong to
 //! another program.
@@ -10,7 +10,7 @@ use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 
 /// How long a member may be unreachable before that is logged.
-const GRACE: Span = Span::secs(10);
+const GRACE_PERIOD: Span = Span::secs(10);
 /// Longest interval between two lines about the same outage.
 const LOG_INTERVAL_MAX: Span = Span::secs(3600);
 
@@ -40,7 +40,7 @@ struct Outage {
 
 impl Outage {
     fn new(now: Time, why: &str) -> Self {
-        Self { since: now, why: why.to_owned(), warn_at: now + GRACE, is_logged: false }
+        Self { since: now, why: why.to_owned(), warn_at: now + GRACE_PERIOD, is_logged: false }
     }
 }
 
@@ -56,13 +56,14 @@ impl Reachability {
             known.address = address;
             return;
         }
-        let why = if address.is_some() { "the first attempt to connect is under way" } else { "it has not connected" };
+        let why =
+            if address.is_some() { "the first connection attempt is in progress" } else { "it has not connected" };
         self.peers
             .insert(peer, Peer { address, outage: Some(Outage::new(now, why)), outage_log: LogLimiter::default() });
     }
 
     /// Records that a link broke, or an attempt to connect failed.
-    pub(super) fn failed(&mut self, now: Time, peer: NodeId, why: &str) {
+    pub(super) fn record_failure(&mut self, now: Time, peer: NodeId, why: &str) {
         let Some(peer) = self.peers.get_mut(&peer) else { return };
         match &mut peer.outage {
             Some(outage) => why.clone_into(&mut outage.why),
@@ -71,10 +72,11 @@ impl Reachability {
     }
 
     /// Records that a member has sent a Hello.
-    pub(super) fn reached(&mut self, now: Time, id: NodeId) {
+    pub(super) fn record_hello(&mut self, now: Time, id: NodeId) {
         let outage = self.peers.get_mut(&id).and_then(|peer| peer.outage.take());
         if let Some(outage) = outage.filter(|outage| outage.is_logged) {
-            tracing::info!(peer = %id, away_s = now.since(outage.since).0 / 1_000_000_000, "a member is reached again");
+            let away_s = now.since(outage.since).0 / 1_000_000_000;
+            tracing::info!(peer = %id, away_s, "a member is reachable again");
         }
     }
 
@@ -133,12 +135,12 @@ mod tests {
     #[test]
     fn long_outage_is_logged_with_backoff() {
         let mut tracker = with_one_peer();
-        assert_eq!(tracker.deadline(), Some(START + GRACE));
+        assert_eq!(tracker.deadline(), Some(START + GRACE_PERIOD));
         assert_eq!(
             logged_at(&mut tracker, 0..20_000),
             [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 5120, 8720, 12_320, 15_920, 19_520]
         );
-        tracker.reached(START + Span::secs(20_000), PEER);
+        tracker.record_hello(START + Span::secs(20_000), PEER);
         assert_eq!((tracker.deadline(), logged_at(&mut tracker, 20_000..30_000)), (None, vec![]));
     }
 
@@ -147,14 +149,14 @@ mod tests {
         let mut tracker = with_one_peer();
         for round in 0..100 {
             assert!(logged_at(&mut tracker, round * 10..round * 10 + 9).is_empty());
-            tracker.reached(START + Span::secs(round * 10 + 9), PEER);
-            tracker.failed(START + Span::secs(round * 10 + 10), PEER, "closed by the other end");
+            tracker.record_hello(START + Span::secs(round * 10 + 9), PEER);
+            tracker.record_failure(START + Span::secs(round * 10 + 10), PEER, "closed by the other end");
         }
         let mut lines = 0;
         for round in 100..1000 {
             lines += logged_at(&mut tracker, round * 12..round * 12 + 11).len();
-            tracker.reached(START + Span::secs(round * 12 + 11), PEER);
-            tracker.failed(START + Span::secs(round * 12 + 12), PEER, "closed by the other end");
+            tracker.record_hello(START + Span::secs(round * 12 + 11), PEER);
+            tracker.record_failure(START + Span::secs(round * 12 + 12), PEER, "closed by the other end");
         }
         assert!((5..20).contains(&lines), "{lines}");
     }

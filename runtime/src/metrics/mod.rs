@@ -64,7 +64,7 @@ impl Registry {
         series: impl IntoIterator<Item = (impl ToString, M)>,
     ) {
         let series = series.into_iter().map(|(value, metric)| ([(label, value.to_string())], metric));
-        self.add(name, help, Labeled(series.collect()));
+        self.add(name, help, LabeledSeries(series.collect()));
     }
 
     /// Declares a metric whose value `sample` computes for each scrape.
@@ -108,9 +108,9 @@ pub(crate) fn seconds(span: Span) -> f64 {
 
 /// The series of a metric with one label, in a fixed order.
 #[derive(Debug)]
-struct Labeled<M>(Vec<([(&'static str, String); 1], M)>);
+struct LabeledSeries<M>(Vec<([(&'static str, String); 1], M)>);
 
-impl<M: EncodeMetric + TypedMetric> EncodeMetric for Labeled<M> {
+impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabeledSeries<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(label, metric)| metric.encode(encoder.encode_family(label)?))
     }

@@ -92,7 +92,7 @@ impl Diagnostics {
             }
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
-        page.labeled("ios_build_info", "The version that runs, as a label", "version", [(&host.version, flag(true))]);
+        page.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
         let help = "The id of the cluster, as a label. It should be equal at all members";
         page.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);

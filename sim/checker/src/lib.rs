@@ -14,13 +14,13 @@
 //! assert!(matches!(iosdb_checker::check(&history), iosdb_checker::Verdict::Illegal(_)));
 //! ```
 //!
-//! [`history`] records and parses histories, also those of other systems. An [`Illegal`] verdict names a few operations
+//! [`history`] records and parses histories, also those of other systems. An [`Illegal`] verdict lists a few operations
 //! that contradict each other, and [`picture`] draws them.
 
 pub mod history;
 mod linearize;
 
-pub use linearize::{Illegal, Layer, Verdict, check, check_with_witness, decide, narrow, picture};
+pub use linearize::{Illegal, Layer, Verdict, check, check_with_witness, decide, picture, shrink_contradiction};
 
 /// Internals that only the benchmark uses.
 #[doc(hidden)]

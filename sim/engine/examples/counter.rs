@@ -12,7 +12,7 @@ struct Counter {
 }
 
 impl Service for Counter {
-    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         self.total += request.len() as u64;
         self.largest = self.largest.max(request.len() as u64);
         self.query(request, reply);
@@ -23,7 +23,7 @@ impl Service for Counter {
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend(reply);
     }
     fn revision(&self) -> Revision {
@@ -70,8 +70,8 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Exhaustive search of a small cluster.
     let explored = simulation.explore("snapshot_interval=1", Bounds { views: 1, indexes: 2, crashes: 1 }, 10)?;
-    let broken = explored.broken.ok_or("no behaviour breaks a property")?;
-    println!("{} states, {}\n\n{}", explored.states, broken.text, broken.trail);
-    std::fs::write("counter-steps.html", broken.diagram)?;
+    let counterexample = explored.counterexample.ok_or("no behaviour breaks a property")?;
+    println!("{} states, {}\n\n{}", explored.states, counterexample.text, counterexample.trail);
+    std::fs::write("counter-steps.html", counterexample.diagram)?;
     Ok(())
 }

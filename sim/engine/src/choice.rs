@@ -52,11 +52,11 @@ pub enum Stream {
     /// Whether and how a frame is corrupted in transit.
     Damage,
     /// The priority of a link's or a sender's messages.
-    Rank,
+    Priority,
     /// Whether a full disk also lacks space for new directory entries.
-    Names,
+    DirectorySpace,
     /// Whether a member notices backpressure from a client.
-    Flow,
+    Backpressure,
     /// The keys of a watch, when it begins, and how fast its events are consumed.
     Watch,
     /// Which member crashes once the stable members have been repaired, and how.
@@ -68,7 +68,7 @@ pub enum Stream {
     /// The requests of a bank client, and the pauses between them.
     Transfer,
     /// Whether a member starts with an older software version.
-    Program,
+    SoftwareVersion,
     /// Whether an operator forces a change.
     Force,
 }
@@ -79,32 +79,32 @@ pub struct Chooser {
     seed: u64,
 }
 
-const WORD: u64 = 0x9e37_79b9_7f4a_7c15;
-const STEP: u64 = 0xd6e8_feb8_6659_fd93;
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+const MIX_MULTIPLIER: u64 = 0xd6e8_feb8_6659_fd93;
 
 /// XOR of the high and low half of the product: every bit of `a` affects every bit of the result.
-fn fold(a: u64, b: u64) -> u64 {
+fn folded_multiply(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     (product >> 64) as u64 ^ product as u64
 }
 
 /// A bijection that spreads a number over all 64 bits.
 pub fn mix(mut word: u64) -> u64 {
-    word = (word ^ word >> 32).wrapping_mul(STEP);
-    word = (word ^ word >> 32).wrapping_mul(STEP);
+    word = (word ^ word >> 32).wrapping_mul(MIX_MULTIPLIER);
+    word = (word ^ word >> 32).wrapping_mul(MIX_MULTIPLIER);
     word ^ word >> 32
 }
 
 impl Chooser {
     pub fn new(seed: u64) -> Self {
-        Self { seed: mix(seed ^ WORD) }
+        Self { seed: mix(seed ^ GOLDEN_RATIO) }
     }
 
     /// Returns 64 random bits for the decision that `words` identify.
     pub fn u64(self, stream: Stream, words: &[u64]) -> u64 {
-        let mut state = self.seed ^ fold(stream as u64 ^ WORD, STEP);
+        let mut state = self.seed ^ folded_multiply(stream as u64 ^ GOLDEN_RATIO, MIX_MULTIPLIER);
         for word in words {
-            state = fold(state ^ mix(*word), WORD).wrapping_add(STEP);
+            state = folded_multiply(state ^ mix(*word), GOLDEN_RATIO).wrapping_add(MIX_MULTIPLIER);
         }
         mix(state)
     }

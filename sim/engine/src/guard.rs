@@ -37,15 +37,15 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
 }
 
 /// Calls `run`. A panic becomes an error with its message.
-pub fn caught<R>(run: impl FnOnce() -> R) -> Result<R, String> {
+pub fn catch_panic<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     let (result, message) = guarded(run);
     result.ok_or(message)
 }
 
 /// Runs a scenario. A panic, such as a failed assertion in a node, is reported as a violation.
-pub fn run_caught(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
+pub fn run_catching_panics(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
     let (result, message) = guarded(|| run(scenario));
-    let text = format!("an assertion does not hold: {message}");
+    let text = format!("an assertion failed: {message}");
     match result {
         Some(mut outcome) => {
             // The simulator already detects that a node panicked, but only the panic hook knows the source location.
@@ -57,7 +57,7 @@ pub fn run_caught(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenari
         None => Outcome {
             digest: mix(scenario.seed),
             fired: vec![false; scenario.plan.len()],
-            used: vec![false; scenario.overrides.len()],
+            overrides_used: vec![false; scenario.overrides.len()],
             violation: Some(Violation { oracle: Oracle::Health, time: Time::ZERO, text }),
             ..Outcome::default()
         },

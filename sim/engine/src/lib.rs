@@ -5,7 +5,7 @@
 //! use iosdb_sim::{Request, Simulation};
 //! use iosdb_store::{Operation, Store, encode};
 //!
-//! // Any `iosdb_core::service::Service` can stand where the store does.
+//! // Any `iosdb_core::service::Service` can replace the store.
 //! let simulation = Simulation::new(Store::default(), |random| {
 //!     let key = [b'k', random.below(4) as u8];
 //!     Request::Write(encode(&[Operation::put(&key, b"value")]).unwrap().to_vec())
@@ -40,7 +40,7 @@ pub use oracle::{Oracle, Violation};
 pub use outcome::{Counter, Outcome};
 pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
-pub use simulation::{Broken, Exploration, Simulation};
+pub use simulation::{Counterexample, Exploration, Simulation};
 pub use subject::{Random, Request};
 pub use sweep::FailedRun;
 
@@ -55,23 +55,25 @@ pub mod internals {
     }
     pub mod diagram {
         pub use crate::diagram::{
-            SHOWN_MAX, Window, diagram, diagram_of_steps, html,
+            SHOWN_EVENTS_MAX, Window, diagram, diagram_of_steps, html,
             model::{Counts, Diagram},
         };
     }
     pub mod explore {
-        pub use crate::explore::{Explored, Limits, Program, Replayed, Setup, Verdict, explore, is_trail, parsed};
+        pub use crate::explore::{
+            Explored, Limits, Program, Replayed, Setup, Verdict, explore, is_trail, parse_scenario_lines,
+        };
     }
     pub mod scenario {
         pub use crate::scenario::{Cluster, Expect, MessageKind, event::Subject, parse};
     }
     pub mod sweep {
-        pub use crate::sweep::{Campaign, Shard, Sweep, failure, second_run};
+        pub use crate::sweep::{Campaign, Shard, Sweep, check_determinism, failure};
     }
     pub mod world {
         pub use crate::world::{
             Moment, World, addresses_of,
-            client::Call,
+            client::EndpointState,
             clock::Clock,
             disk::SimDisk,
             event_queue::{Class, EventQueue, Handle},
@@ -80,9 +82,9 @@ pub mod internals {
     }
     pub use crate::{
         generator::{Profile, generate},
-        guard::run_caught,
-        outcome::{CounterKind, Sent, against_expectation, first_ineffective_line},
-        shrink::{BUDGET, Runner, shrink},
+        guard::run_catching_panics,
+        outcome::{CounterKind, MessageCounts, expectation_mismatch, first_ineffective_line},
+        shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},
         story::narrate,
     };
 }

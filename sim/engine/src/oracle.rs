@@ -123,7 +123,7 @@ impl fmt::Display for Oracle {
     }
 }
 
-/// The text does not name an oracle.
+/// The error for a text that is not the name of an oracle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnknownOracle(pub String);
 

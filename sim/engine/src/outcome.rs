@@ -42,7 +42,7 @@ macro_rules! counters {
             }
 
             /// Whether a campaign should make this counter nonzero. False for counters that should stay zero.
-            pub fn is_wanted(self) -> bool {
+            pub fn should_occur(self) -> bool {
                 !matches!(self, Counter::Invalid | Counter::Undecided)
             }
 
@@ -70,7 +70,7 @@ counters! {
     /// Messages delayed by a clogged link.
     MessagesStuck: Fault = "messages_stuck",
     /// Messages delayed because others have priority, or because their link is the slow one.
-    MessagesOutranked: Fault = "messages_outranked",
+    MessagesDeprioritized: Fault = "messages_outranked",
     /// Messages lost to a partition, an isolation or a cut.
     MessagesCutOff: Fault = "messages_cut_off",
     /// Partitions in both directions, including isolations.
@@ -80,7 +80,7 @@ counters! {
     /// Cuts of several individual links, such as rings and random graphs.
     PartitionsPartial: Fault = "partitions_partial",
     /// Repetitions of a partition, an isolation, a cut or a clog.
-    PartitionsAgain: Fault = "partitions_again",
+    PartitionsRepeated: Fault = "partitions_again",
     /// Links that were clogged.
     LinksClogged: Fault = "links_clogged",
     /// Changes of message priorities during a run.
@@ -90,7 +90,7 @@ counters! {
     /// Power losses of members.
     CrashesPower: Fault = "crashes_power",
     /// Members that crashed after the stable members had repaired themselves.
-    LastCrashes: Fault = "last_crashes",
+    CrashesAfterRepair: Fault = "last_crashes",
     /// Crashes in the middle of a node's step, before all its outputs were performed.
     CrashesMidStep: Fault = "crashes_mid_step",
     /// Orderly shutdowns requested.
@@ -98,7 +98,7 @@ counters! {
     /// Commands to hand over leadership.
     TransfersCommanded: Fault = "transfers_commanded",
     /// Commands to change the configuration.
-    ChangesAsked: Fault = "changes_asked",
+    ChangesRequested: Fault = "changes_asked",
     /// Starts of a node, not counting its first start.
     Restarts: Fault = "restarts",
     /// Pauses of a node.
@@ -116,7 +116,7 @@ counters! {
     /// Disk operations that failed.
     DiskErrors: Fault = "disk_errors",
     /// Files that could not be created or extended on a full disk.
-    FilesWithoutRoom: Fault = "files_without_room",
+    DiskFullErrors: Fault = "files_without_room",
     /// Record bodies that rotted.
     RotBody: Fault = "rot_body",
     /// Id slots that rotted.
@@ -134,21 +134,21 @@ counters! {
     /// Disks that lost data they had reported as synced.
     SyncsForgotten: Fault = "syncs_forgotten",
     /// Restores of an old disk copy when the peers already knew a later incarnation.
-    CopiesKnown: Fault = "copies_known",
+    OldCopiesDetectable: Fault = "copies_known",
     /// Restores of an old disk copy that nobody could detect.
-    CopiesUnseen: Fault = "copies_unseen",
+    OldCopiesUndetectable: Fault = "copies_unseen",
     /// Clocks that ran at a wrong rate.
     ClocksSkewed: Fault = "clocks_skewed",
     /// Clocks that jumped forward.
-    ClocksLeapt: Fault = "clocks_leapt",
+    ClockJumpsForward: Fault = "clocks_leapt",
     /// Clocks that jumped backward, so that time stood still for their node.
-    ClocksHeldBack: Fault = "clocks_held_back",
+    ClockJumpsBackward: Fault = "clocks_held_back",
     /// Nodes whose links were slow.
     LinksSlow: Fault = "links_slow",
     /// Pauses of a client.
     ClientPauses: Fault = "client_pauses",
     /// Connections on which a member applied backpressure to a paused client.
-    ClientsFull: Fault = "clients_full",
+    ClientBackpressure: Fault = "clients_full",
     /// Clients whose connections were broken.
     ClientDisconnects: Fault = "client_disconnects",
     /// Clients whose process died.
@@ -156,13 +156,13 @@ counters! {
     /// Members that an operator inspected.
     Inspections: Fault = "inspections",
     /// Members that reported wrong hashes of their state.
-    StatesMiscounted: Fault = "states_miscounted",
+    WrongStateHashes: Fault = "states_miscounted",
     /// Times that all members received a far higher view.
     ViewsOutbid: Fault = "views_outbid",
     /// Bursts and open loops of large writes.
     Loads: Fault = "loads",
     /// Members whose links or disk lost capacity.
-    Narrowed: Fault = "narrowed",
+    MembersThrottled: Fault = "narrowed",
 
     /// Rot that the fault budget did not allow.
     RotRefused: Protocol = "rot_refused",
@@ -171,11 +171,11 @@ counters! {
     /// Restores of old copies that the fault budget did not allow.
     CopiesRefused: Protocol = "copies_refused",
     /// Nodes that stopped themselves because their peers rejected their old copy.
-    CopiesTurnedAway: Protocol = "copies_turned_away",
+    OldCopiesRejected: Protocol = "copies_turned_away",
     /// Pre-votes that members started.
     PreVotes: Protocol = "pre_votes",
     /// Client hints that made a node look for another leader.
-    HintsHeeded: Protocol = "hints_heeded",
+    HintsFollowed: Protocol = "hints_heeded",
     /// Candidacies after a successful pre-vote.
     Candidacies: Protocol = "candidacies",
     /// Candidates that became leaders.
@@ -209,7 +209,7 @@ counters! {
     /// Messages with client commands that participants forwarded and leaders accepted.
     Forwards: Protocol = "forwards",
     /// Log indexes that leaders reported for forwarded commands.
-    ForwardsPlaced: Protocol = "forwards_placed",
+    ForwardIndexesReported: Protocol = "forwards_placed",
     /// Thrifty proposals that were finally sent to all members.
     ThriftyWidened: Protocol = "thrifty_widened",
     /// No-ops that a new leader proposed before its first batch, for index exclusivity.
@@ -221,13 +221,13 @@ counters! {
     /// Proposals moved to another delegate because the first was too slow.
     DelegatesReplaced: Protocol = "delegates_replaced",
     /// Entries that were unreadable at a start, although their id slot was intact.
-    RottenFound: Protocol = "rotten_found",
+    CorruptEntriesFound: Protocol = "rotten_found",
     /// Starts that found an incomplete log.
-    LossesFound: Protocol = "losses_found",
+    IncompleteLogsFound: Protocol = "losses_found",
     /// Unknown or missing entries repaired from peers.
-    RottenRepaired: Protocol = "rotten_repaired",
+    EntriesRepaired: Protocol = "rotten_repaired",
     /// Incomplete logs that became complete again.
-    LossesRepaired: Protocol = "losses_repaired",
+    IncompleteLogsRepaired: Protocol = "losses_repaired",
     /// Snapshots that nodes took of their own state.
     SnapshotsTaken: Protocol = "snapshots_taken",
     /// Starts from a snapshot.
@@ -239,7 +239,7 @@ counters! {
     /// Snapshot transfers resumed after an interruption or with another sender.
     SnapshotsResumed: Protocol = "snapshots_resumed",
     /// Snapshot transfers that were abandoned.
-    SnapshotsGivenUp: Protocol = "snapshots_given_up",
+    SnapshotTransfersAbandoned: Protocol = "snapshots_given_up",
     /// Snapshots installed from a peer.
     Installs: Protocol = "installs",
     /// Changes of the configuration that were committed. Each counts once for the whole cluster.
@@ -255,7 +255,7 @@ counters! {
     /// Links that a member refused.
     LinksRefused: Protocol = "links_refused",
     /// Leader reads received.
-    ReadsNoted: Protocol = "reads_noted",
+    LeaderReads: Protocol = "reads_noted",
     /// Read index requests of participants that leaders answered.
     ReadIndexes: Protocol = "read_indexes",
     /// Quorum reads answered by a phase 1 quorum.
@@ -265,9 +265,9 @@ counters! {
     /// Leader reads answered under a lease.
     LeaseReads: Protocol = "lease_reads",
     /// Leader reads that arrived after the lease had expired, for example after a pause.
-    LeasesLapsed: Protocol = "leases_lapsed",
+    ReadsAfterLeaseExpiry: Protocol = "leases_lapsed",
     /// Promises refused because of a lease.
-    LeasesHeeded: Protocol = "leases_heeded",
+    PromisesRefusedByLease: Protocol = "leases_heeded",
     /// Watches begun by clients.
     Watches: Protocol = "watches",
     /// Events that clients got.
@@ -277,7 +277,7 @@ counters! {
     /// How often a client got the lock, the leadership or a permit.
     LocksTaken: Protocol = "locks_taken",
     /// Reads of accounts as they were at an earlier revision.
-    OldReads: Protocol = "old_reads",
+    HistoricalReads: Protocol = "old_reads",
     /// Client requests that were executed.
     Executed: Protocol = "executed",
     /// Duplicate requests that were answered with the original reply.
@@ -351,20 +351,20 @@ impl Counters {
 
 /// The number of messages of each kind between members. A broadcast counts once for each receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sent([u64; MessageKind::NAMES.len()]);
+pub struct MessageCounts([u64; MessageKind::NAMES.len()]);
 
-impl Default for Sent {
+impl Default for MessageCounts {
     fn default() -> Self {
         Self([0; MessageKind::NAMES.len()])
     }
 }
 
-impl Sent {
+impl MessageCounts {
     pub fn count(&mut self, kind: MessageKind) {
         self.0[kind as usize] += 1;
     }
 
-    pub fn merge(&mut self, other: &Sent) {
+    pub fn merge(&mut self, other: &MessageCounts) {
         for (count, other_count) in self.0.iter_mut().zip(&other.0) {
             *count += other_count;
         }
@@ -390,18 +390,18 @@ pub struct Outcome {
     /// Client operations started.
     pub operations: u64,
     /// Simulated time at the end.
-    pub ended: Time,
+    pub end_time: Time,
     pub counters: Counters,
     /// The situations that the run reached.
     pub marks: Coverage,
     /// Messages between members.
-    pub sent: Sent,
+    pub sent: MessageCounts,
     /// The number of checks by each oracle.
     pub checks: Checks,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
     /// For each override, whether it was ever applied.
-    pub used: Vec<bool>,
+    pub overrides_used: Vec<bool>,
     /// A hash over every event; equal runs have equal digests.
     pub digest: u64,
     /// The first violation. It ends the run.
@@ -409,7 +409,7 @@ pub struct Outcome {
 }
 
 /// Compares the outcome of a scenario file with its `expect` line; `None` if they agree.
-pub fn against_expectation(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
+pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     match (&scenario.expect, &outcome.violation) {
         (Expect::Ok, None) => None,
         (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,
@@ -425,7 +425,7 @@ pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<
         return None;
     }
     let lines = scenario.plan.iter().zip(&outcome.fired).filter(|(_, fired)| !**fired);
-    let overrides = scenario.overrides.iter().zip(&outcome.used).filter(|(_, used)| !**used);
+    let overrides = scenario.overrides.iter().zip(&outcome.overrides_used).filter(|(_, used)| !**used);
     let lines = lines.map(|(line, _)| format!("never happened: {line}"));
     lines.chain(overrides.map(|(entry, _)| format!("had no effect: {entry}"))).next()
 }

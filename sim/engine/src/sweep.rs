@@ -8,12 +8,12 @@ use crate::{
     coverage::CoverageCounts,
     generator::{Profile, generate},
     oracle::{Checks, Oracle, Violation},
-    outcome::{Counters, Outcome, Sent},
+    outcome::{Counters, MessageCounts, Outcome},
     scenario::{Expect, Scenario},
     shrink::Runner,
     world::{
         self,
-        meter::{Nanos, Split},
+        meter::{NanoClock, TimeBreakdown},
     },
 };
 use std::{
@@ -67,41 +67,40 @@ pub struct FailedRun {
 /// The combined results of many runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Campaign {
-    /// The number of runs.
-    pub clusters: u64,
+    pub runs: u64,
     pub events: u64,
     pub operations: u64,
     pub counters: Counters,
     /// For each situation, the number of runs that reached it.
-    pub met: CoverageCounts,
-    pub sent: Sent,
+    pub coverage: CoverageCounts,
+    pub sent: MessageCounts,
     pub checks: Checks,
     /// The sum, over all runs, of a hash of the run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
     /// Failed runs, sorted by seed.
     pub failures: Vec<FailedRun>,
     /// Whether every requested seed was run.
-    pub complete: bool,
+    pub is_complete: bool,
 }
 
 impl Campaign {
     fn add(&mut self, seed: u64, outcome: &Outcome) {
-        self.clusters += 1;
+        self.runs += 1;
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.counters.merge(&outcome.counters);
-        self.met.add(&outcome.marks);
+        self.coverage.add(&outcome.marks);
         self.sent.merge(&outcome.sent);
         self.checks.add(&outcome.checks);
         self.digest = self.digest.wrapping_add(mix(mix(seed) ^ outcome.digest));
     }
 
     fn join(&mut self, other: Campaign) {
-        self.clusters += other.clusters;
+        self.runs += other.runs;
         self.events += other.events;
         self.operations += other.operations;
         self.counters.merge(&other.counters);
-        self.met.merge(&other.met);
+        self.coverage.merge(&other.coverage);
         self.sent.merge(&other.sent);
         self.checks.add(&other.checks);
         self.digest = self.digest.wrapping_add(other.digest);
@@ -167,12 +166,12 @@ impl Sweep {
         });
         let mut campaign = sum.into_inner().expect("no thread panics while it joins sums");
         campaign.failures.sort_by_key(|failure| failure.seed);
-        campaign.complete = !cut_short.into_inner();
+        campaign.is_complete = !cut_short.into_inner();
         campaign
     }
 
     /// Runs a few evenly spread seeds again and measures the share of time spent in checks.
-    pub fn split(&self, clock: Nanos) -> Split {
+    pub fn time_breakdown(&self, clock: NanoClock) -> TimeBreakdown {
         let total = self.shard.count(&self.seeds);
         let runs = total.min(MEASURED_RUNS_MAX);
         let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * total / runs));
@@ -194,7 +193,7 @@ impl Sweep {
         let violation = outcome.violation.clone().or_else(|| {
             if rerun {
                 campaign.checks.count(Oracle::Determinism);
-                second_run(&mut new_runner(), &scenario, &outcome)
+                check_determinism(&mut new_runner(), &scenario, &outcome)
             } else {
                 None
             }
@@ -211,7 +210,7 @@ pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun
 }
 
 /// Runs the scenario again, in a new world, and compares the outcomes.
-pub fn second_run(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome) -> Option<Violation> {
+pub fn check_determinism(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome) -> Option<Violation> {
     let second = runner.run(scenario);
     if second == *first {
         return None;
@@ -224,7 +223,7 @@ pub fn second_run(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome
         second.digest,
         first_difference(&mut || runner.trace(scenario)),
     );
-    Some(Violation { oracle: Oracle::Determinism, time: first.ended.min(second.ended), text })
+    Some(Violation { oracle: Oracle::Determinism, time: first.end_time.min(second.end_time), text })
 }
 
 /// The first event in which two traces differ, which hints at the source of the nondeterminism.
@@ -232,19 +231,19 @@ fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
     let (one, other) = (trace(), trace());
     let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
     if common_prefix == one.len() && common_prefix == other.len() {
-        return "two traces of it are equal".into();
+        return "two traces of the scenario are equal".into();
     }
     let event = |lines: &[String]| {
         lines.get(common_prefix).map_or("nothing more".into(), |line| format!("\"{}\"", line.trim()))
     };
-    format!("event {} is {} in one trace of it and {} in another", common_prefix + 1, event(&one), event(&other))
+    format!("event {} is {} in one trace and {} in another", common_prefix + 1, event(&one), event(&other))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        guard::run_caught,
+        guard::run_catching_panics,
         outcome::Counter,
         world::{Moment, World},
     };
@@ -256,7 +255,7 @@ mod tests {
 
     impl Runner for FakeRunner {
         fn run(&mut self, scenario: &Scenario) -> Outcome {
-            run_caught(&mut self.0, scenario)
+            run_catching_panics(&mut self.0, scenario)
         }
 
         fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
@@ -292,7 +291,7 @@ mod tests {
     #[test]
     fn result_is_independent_of_threads_and_shards() {
         let whole = sweep(3..40, Shard::WHOLE, 1);
-        assert_eq!(whole.clusters, 37);
+        assert_eq!(whole.runs, 37);
         assert_eq!(whole.counters.get(Counter::Proposed), (3..40).filter(|seed| *seed != 13).sum::<u64>());
         assert_eq!(whole, sweep(3..40, Shard::WHOLE, 3));
         for of in [2, 5, 50] {
@@ -301,7 +300,7 @@ mod tests {
                 sum.join(sweep(3..40, Shard { index, of }, 2));
             }
             sum.failures.sort_by_key(|failure| failure.seed);
-            sum.complete = true;
+            sum.is_complete = true;
             assert_eq!(sum, whole, "{of} shards");
         }
         assert_ne!(whole.digest, sweep(3..39, Shard::WHOLE, 1).digest);
@@ -354,7 +353,7 @@ mod tests {
         let campaign = sweep.run(&|| FakeRunner(fake_outcome), &should_stop, &|_| {
             done.fetch_add(1, Ordering::Relaxed);
         });
-        assert!(!campaign.complete && campaign.clusters < 100);
+        assert!(!campaign.is_complete && campaign.runs < 100);
     }
 
     #[test]
@@ -367,10 +366,10 @@ mod tests {
         let scenario = Scenario::default();
         let first = nondeterministic(&scenario);
         assert_eq!(
-            second_run(&mut FakeRunner(nondeterministic), &scenario, &first).unwrap().oracle,
+            check_determinism(&mut FakeRunner(nondeterministic), &scenario, &first).unwrap().oracle,
             Oracle::Determinism
         );
-        assert_eq!(second_run(&mut FakeRunner(fake_outcome), &scenario, &fake_outcome(&scenario)), None);
+        assert_eq!(check_determinism(&mut FakeRunner(fake_outcome), &scenario, &fake_outcome(&scenario)), None);
     }
 
     #[test]
@@ -380,9 +379,9 @@ mod tests {
             let mut traces = vec![lines(other), lines(one)];
             first_difference(&mut || traces.pop().expect("two traces"))
         };
-        assert_eq!(compared("a b c", "a b c"), "two traces of it are equal");
-        assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace of it and \"x\" in another");
-        assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace of it and nothing more in another");
+        assert_eq!(compared("a b c", "a b c"), "two traces of the scenario are equal");
+        assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace and \"x\" in another");
+        assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace and nothing more in another");
         let scenario = Scenario { run: iosdb_core::Span::millis(300), ..Scenario::default() };
         let mut trace = || World::default().trace(&scenario);
         assert!(trace().len() > 10 && first_difference(&mut trace).contains("equal"));

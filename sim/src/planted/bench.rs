@@ -20,7 +20,7 @@ use std::{
 
 /// The first seed of each campaign. The median result of the campaigns is reported, so that a single lucky seed does
 /// not dominate.
-pub const CAMPAIGNS: [u64; 3] = [0, 1_000_000, 2_000_000];
+pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 /// The cargo profile for these builds; it is optimised for quick rebuilds.
 const PROFILE: &str = "planted";
@@ -57,9 +57,9 @@ pub struct Trial {
     pub results: Vec<CampaignResult>,
     /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
     /// changed code, or the change has no effect.
-    pub exercised: bool,
+    pub is_exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
-    pub small: Option<ShrunkScenario>,
+    pub shrunk: Option<ShrunkScenario>,
 }
 
 /// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
@@ -70,7 +70,7 @@ pub struct ShrunkScenario {
     /// The duration of shrinking in seconds.
     pub seconds: f64,
     /// Whether replaying the shrunk scenario produces the expected violation.
-    pub fails: bool,
+    pub reproduces_failure: bool,
     pub file: PathBuf,
 }
 
@@ -86,7 +86,7 @@ impl Bench {
         let simulator = self.build()?;
         let out_dir = self.tree.scratch().join("found").join(&spec.name);
         let mut results = Vec::new();
-        for first_seed in CAMPAIGNS {
+        for first_seed in FIRST_SEEDS {
             let result = campaign(&simulator, first_seed..first_seed + spec.seeds, &out_dir)?;
             // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
             // trial.
@@ -97,11 +97,11 @@ impl Bench {
             }
         }
         let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
-        let first = CAMPAIGNS[results.len() - 1];
-        let exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
+        let first = FIRST_SEEDS[results.len() - 1];
+        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
         let caught = results.iter().find_map(|result| result.caught.as_ref());
-        let small = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
-        Ok(Trial { spec: spec.clone(), results, exercised, small })
+        let shrunk = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
+        Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
     }
 
     /// Plants the bug of a spec, builds the simulator, and runs the explorations of the CI gate. Returns the violated
@@ -119,7 +119,7 @@ impl Bench {
                     fs::read_to_string(&steps).map_err(|error| format!("cannot read {}: {error}", steps.display()));
                 let trail: Trail = text?.parse()?;
                 let Expect::Violation(oracle) = trail.scenario.expect else {
-                    return Err("steps without a finding".into());
+                    return Err("the saved steps do not expect a violation".into());
                 };
                 Ok(Some((oracle, steps)))
             }
@@ -162,8 +162,8 @@ fn shrink_and_replay(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario
     }
     let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
-    let fails = run(&["replay".as_ref(), file.as_ref()])?.status.success();
-    Ok(ShrunkScenario { lines, seconds, fails, file })
+    let reproduces_failure = run(&["replay".as_ref(), file.as_ref()])?.status.success();
+    Ok(ShrunkScenario { lines, seconds, reproduces_failure, file })
 }
 
 /// The digest of these seeds when they run in the current process, which has no planted bug.
@@ -198,10 +198,10 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, out_dir: &Path) -> Re
     while child.try_wait().map_err(io_error)?.is_none() {
         if polls_left == 0 {
             child.kill().and_then(|()| child.wait()).map_err(io_error)?;
-            return Err(format!("seeds {}..{} hang: none was done with in {TIMEOUT:?}", seeds.start, seeds.end));
+            return Err(format!("seeds {}..{} timed out after {TIMEOUT:?}", seeds.start, seeds.end));
         }
         polls_left -= 1;
-        #[expect(clippy::disallowed_methods, reason = "another process is waited for; no run depends on it")]
+        #[expect(clippy::disallowed_methods, reason = "this waits for another process; no run depends on it")]
         std::thread::sleep(POLL_INTERVAL);
     }
     let text = fs::read_to_string(&report).map_err(io_error)?;
@@ -218,16 +218,16 @@ impl Trial {
     pub fn error(&self) -> Option<String> {
         let caught: Vec<&str> = self.oracles().collect();
         if self.spec.harmless {
-            return caught.first().map(|oracle| format!("harmless, and yet {oracle} fires"));
+            return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
         }
-        if !self.exercised {
+        if !self.is_exercised {
             return Some("never exercised: no digest differs from that without the bug".to_string());
         }
         if caught.len() < self.results.len() {
             return Some(format!("caught in {} campaigns, missed in the next", caught.len()));
         }
-        if let Some(small) = self.small.as_ref().filter(|small| !small.fails) {
-            return Some(format!("{} does not fail as it says", small.file.display()));
+        if let Some(shrunk) = self.shrunk.as_ref().filter(|shrunk| !shrunk.reproduces_failure) {
+            return Some(format!("{} does not reproduce its expected violation", shrunk.file.display()));
         }
         let unexpected = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
         unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
@@ -274,9 +274,10 @@ pub(super) mod tests {
             digest: String::new(),
             caught: oracle.map(|oracle| (oracle.to_string(), PathBuf::new())),
         };
-        let small = ShrunkScenario { lines: 7, seconds: 1.5, fails: true, file: PathBuf::from("small.ios") };
-        let small = found.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(small);
-        Trial { spec, results: found.iter().map(result).collect(), exercised: true, small }
+        let shrunk =
+            ShrunkScenario { lines: 7, seconds: 1.5, reproduces_failure: true, file: PathBuf::from("small.ios") };
+        let shrunk = found.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
+        Trial { spec, results: found.iter().map(result).collect(), is_exercised: true, shrunk }
     }
 
     #[test]
@@ -285,13 +286,13 @@ pub(super) mod tests {
         assert_eq!((good.error(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
         let missed = trial("bug", &["commit"], &[(9, 3.0, Some("commit")), (100, 9.0, None)]);
         assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
-        let unexercised = Trial { exercised: false, ..missed };
+        let unexercised = Trial { is_exercised: false, ..missed };
         assert!(unexercised.error().unwrap().contains("never exercised"));
         let other = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
         assert!(other.error().unwrap().contains("window fires"));
         let mut other = good.clone();
-        other.small.as_mut().unwrap().fails = false;
-        assert_eq!(other.error().unwrap(), "small.ios does not fail as it says");
+        other.shrunk.as_mut().unwrap().reproduces_failure = false;
+        assert_eq!(other.error().unwrap(), "small.ios does not reproduce its expected violation");
         assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).error(), None);
         assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).error().unwrap().contains("once fires"));
     }

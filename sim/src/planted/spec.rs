@@ -58,16 +58,16 @@ impl Spec {
             oracle.parse::<Oracle>().map_err(|error| error.to_string())?;
         }
         if self.about.trim().is_empty() || self.history.trim().is_empty() {
-            return Err("about and history are a sentence each".into());
+            return Err("`about` and `history` must not be empty".into());
         }
         if self.harmless != self.oracles.is_empty() {
-            return Err("a bug names the oracles that notice it, a harmless change none".into());
+            return Err("a bug must list the oracles that find it; a harmless change must list none".into());
         }
         if !(1..=SEEDS_MAX).contains(&self.seeds) {
-            return Err(format!("seeds is from 1 to {SEEDS_MAX}"));
+            return Err(format!("`seeds` must be from 1 to {SEEDS_MAX}"));
         }
         let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !is_in_tree(&edit.file)) else {
-            return if self.edits.is_empty() { Err("it changes nothing".into()) } else { Ok(()) };
+            return if self.edits.is_empty() { Err("the spec changes nothing".into()) } else { Ok(()) };
         };
         Err(format!("{file} is not a path from the root of the workspace"))
     }
@@ -161,12 +161,12 @@ mod tests {
         assert_refused(HEADER, "missing field `edit`");
         assert_refused(&format!("{HEADER}edit = []\n"), "changes nothing");
         assert_refused(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
-        assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change none");
-        assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "names the oracles");
+        assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change must list none");
+        assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "must list the oracles");
         assert_refused(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
         assert_refused(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
         assert_refused(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
-        assert_refused(&format!("{HEADER}{edit}").replace("\"h\"", "\" \""), "a sentence each");
+        assert_refused(&format!("{HEADER}{edit}").replace("\"h\"", "\" \""), "must not be empty");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Directories that contain no sources.
-const SKIPPED: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
+const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
 
 /// Files that the root of a workspace must contain. They are copied too.
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
@@ -95,7 +95,7 @@ impl Tree {
 }
 
 fn is_source(folder: &str) -> bool {
-    !folder.starts_with('.') && !SKIPPED.contains(&folder)
+    !folder.starts_with('.') && !SKIPPED_FOLDERS.contains(&folder)
 }
 
 #[cfg(test)]

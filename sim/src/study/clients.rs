@@ -8,7 +8,7 @@ use iosdb_core::{
 };
 use iosdb_sim::internals::{
     choice::Stream,
-    world::{Call, Class, Handle},
+    world::{Class, EndpointState, Handle},
 };
 use iosdb_store::Operation;
 
@@ -23,12 +23,12 @@ const THINK_TIME_MAX: Span = Span::millis(5);
 pub(super) struct SimClient {
     machine: Client,
     /// The member at each endpoint and the state of the connection to it.
-    calls: Vec<(NodeId, Call)>,
+    calls: Vec<(NodeId, EndpointState)>,
     timer: Option<(Handle, Time)>,
     /// The request that the client sends again and again.
     payload: Bytes,
     /// The number of requests started, and the time of the latest start.
-    begun: (u64, Time),
+    last_request: (u64, Time),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,46 +42,46 @@ impl Cluster<'_> {
     /// Creates all clients and schedules their first requests.
     pub(super) fn create_clients(&mut self) {
         let nodes = self.setup.nodes;
-        for name in 0..self.setup.conditions.outstanding {
+        for client_id in 0..self.setup.conditions.clients {
             // Each client initially knows one member, and clients are spread evenly over the members. If members
             // forward requests, a client stays with its member.
-            let member = NodeId(name % nodes);
+            let member = NodeId(client_id % nodes);
             // The attempt timeout of clients equals the election timeout.
             let try_timeout = self.setup.options().election_timeout;
             // Clients never suggest an election, because the study measures the members' own failover time.
             let options = ClientOptions { try_timeout, suggest_election_after: 0, ..ClientOptions::default() };
-            let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name)]);
+            let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id)]);
             let value = vec![b'x'; self.setup.conditions.payload];
-            let key = [b'k', name];
+            let key = [b'k', client_id];
             let put = Operation::put(&key, &value);
             self.clients.push(SimClient {
                 machine: Client::new(vec![member.to_string()], options, seed, Time::ZERO),
-                calls: vec![(member, Call::default())],
+                calls: vec![(member, EndpointState::default())],
                 timer: None,
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
-                begun: (0, Time::ZERO),
+                last_request: (0, Time::ZERO),
             });
             // The first requests are sent after a leader is elected. Otherwise a refused client would move to a member
             // that accepts its requests and stay there.
             let earliest = Time::ZERO + Span(WARM_UP.0 / 2);
-            let at = earliest + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
-            self.queue.put(at, Class::Ready, Scheduled::Begin { client: name });
+            let at = earliest + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(client_id)]));
+            self.queue.put(at, Class::Ready, Scheduled::BeginOperation { client: client_id });
         }
     }
 
-    fn client(&mut self, name: u8) -> &mut SimClient {
-        &mut self.clients[usize::from(name)]
+    fn client(&mut self, client_id: u8) -> &mut SimClient {
+        &mut self.clients[usize::from(client_id)]
     }
 
     /// A client sends its next request.
-    pub(super) fn submit_request(&mut self, name: u8) {
+    pub(super) fn submit_request(&mut self, client_id: u8) {
         let now = self.now();
-        let client = self.client(name);
-        client.begun = (client.begun.0 + 1, now);
-        let operation = OperationId(client.begun.0);
+        let client = self.client(client_id);
+        client.last_request = (client.last_request.0 + 1, now);
+        let operation = OperationId(client.last_request.0);
         let (payload, deadline) = (client.payload.clone(), now + TIMEOUT);
         self.feed_client(
-            name,
+            client_id,
             ClientInput::Submit {
                 operation,
                 execution_mode: ExecutionMode::Write,
@@ -109,7 +109,7 @@ impl Cluster<'_> {
             },
             Content::ConnectResult { endpoint, attempt, connection } => {
                 let (_, call) = &mut self.client(client).calls[endpoint];
-                match call.answered(endpoint, attempt, connection) {
+                match call.on_connect_result(endpoint, attempt, connection) {
                     Some(input) => input,
                     None => return connection.into_iter().for_each(|connection| self.close_connection(connection)),
                 }
@@ -126,14 +126,14 @@ impl Cluster<'_> {
         (call.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
     }
 
-    pub(super) fn client_timer(&mut self, name: u8) {
+    pub(super) fn client_timer(&mut self, client_id: u8) {
         let now = self.now();
-        let client = self.client(name);
+        let client = self.client(client_id);
         client.timer = None;
         if client.machine.deadline().is_some_and(|at| at <= now) {
-            self.feed_client(name, ClientInput::Wake);
+            self.feed_client(client_id, ClientInput::Wake);
         } else {
-            self.schedule_client_timer(name);
+            self.schedule_client_timer(client_id);
         }
     }
 
@@ -153,7 +153,7 @@ impl Cluster<'_> {
         match output {
             ClientOutput::Connect { endpoint: EndpointId(endpoint) } => {
                 let (node, call) = &mut self.client(client).calls[endpoint];
-                *call = Call { attempt: call.attempt + 1, connection: None, is_connecting: true };
+                *call = EndpointState { attempt: call.attempt + 1, connection: None, is_connecting: true };
                 let (node, attempt) = (*node, call.attempt);
                 self.send(sender, node.0, 0, Content::Connect { endpoint, attempt });
             }
@@ -165,32 +165,36 @@ impl Cluster<'_> {
                 }
             }
             ClientOutput::Send { endpoint, request } => {
-                if let (node, Call { connection: Some(connection), .. }) = self.client(client).calls[endpoint.0] {
+                if let (node, EndpointState { connection: Some(connection), .. }) =
+                    self.client(client).calls[endpoint.0]
+                {
                     let bytes = self.encoded_size(&request);
                     self.send(sender, node.0, bytes, Content::Request(connection, request));
                 }
             }
             ClientOutput::Complete { outcome, .. } => {
-                let (now, (_, began)) = (self.now(), self.client(client).begun);
+                let (now, (_, began)) = (self.now(), self.client(client).last_request);
                 match outcome {
                     Outcome::Done { .. } => self.meter.count_answer(began, now),
                     Outcome::NotDone { .. } | Outcome::Unknown { .. } => self.meter.count_failure(),
                 }
-                let (number, _) = self.client(client).begun;
+                let (number, _) = self.client(client).last_request;
                 let words = [u64::from(client), number];
                 let think_time = self.choose.span((Span::ZERO, THINK_TIME_MAX), Stream::Think, &words);
-                self.queue.put(now + think_time, Class::Ready, Scheduled::Begin { client });
+                self.queue.put(now + think_time, Class::Ready, Scheduled::BeginOperation { client });
             }
             ClientOutput::Learned { endpoint, address } => {
                 let mut members = (0..self.setup.nodes).map(NodeId);
-                let member = members.find(|member| member.to_string() == address).expect("members name members");
+                let member = members
+                    .find(|member| member.to_string() == address)
+                    .expect("a member only refers clients to other members");
                 let calls = &mut self.client(client).calls;
-                assert!(endpoint.0 == calls.len(), "nobody moves, so no address is learned twice");
-                calls.push((member, Call::default()));
+                assert!(endpoint.0 == calls.len(), "addresses never change, so none is learned twice");
+                calls.push((member, EndpointState::default()));
             }
             ClientOutput::Note(_) => {}
-            ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => unreachable!("nobody watches"),
-            ClientOutput::Closed => unreachable!("nobody closes a client"),
+            ClientOutput::Events { .. } | ClientOutput::WatchEnded { .. } => unreachable!("a study has no watches"),
+            ClientOutput::Closed => unreachable!("a study never closes a client"),
         }
     }
 
@@ -200,14 +204,14 @@ impl Cluster<'_> {
         self.send(self.setup.nodes + client, node.0, 0, Content::Closed(connection));
     }
 
-    fn schedule_client_timer(&mut self, name: u8) {
-        let client = &mut self.clients[usize::from(name)];
+    fn schedule_client_timer(&mut self, client_id: u8) {
+        let client = &mut self.clients[usize::from(client_id)];
         let Some(at) = client.machine.deadline() else { return };
         match client.timer {
             Some((_, scheduled)) if scheduled <= at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
-        client.timer = Some((self.queue.put(at, Class::Ready, Scheduled::ClientTimer { client: name }), at));
+        client.timer = Some((self.queue.put(at, Class::Ready, Scheduled::ClientTimer { client: client_id }), at));
     }
 }

@@ -10,7 +10,7 @@
 use super::{
     clients::{ClientConnection, SimClient},
     meter::{Figures, Meter},
-    setup::{Fault, SLOW, Setup},
+    setup::{Fault, SLOWDOWN_FACTOR, Setup},
     wires::Wires,
 };
 use bytes::Bytes;
@@ -62,7 +62,7 @@ pub(super) enum Scheduled {
         client: u8,
     },
     /// A client sends its next request.
-    Begin {
+    BeginOperation {
         client: u8,
     },
     /// The fault occurs, and the measurement begins.
@@ -96,12 +96,11 @@ struct Machine {
     disk: SimDisk,
     clock: Clock,
     leading: Option<View>,
-    turn: bool,
+    is_turn_scheduled: bool,
     timer: Option<(Handle, Time)>,
-    /// The duration of a disk operation.
-    sync: Span,
+    disk_latency: Span,
     /// Whether the machine responds, even if no node runs on it.
-    powered: bool,
+    is_powered: bool,
 }
 
 /// The state of one run.
@@ -125,7 +124,7 @@ pub(super) struct Cluster<'a> {
 /// Runs a setup from beginning to end.
 pub fn run(setup: &Setup) -> Figures {
     let mut cluster = Cluster::new(setup);
-    let end = Time::ZERO + WARM_UP + setup.conditions.measured;
+    let end = Time::ZERO + WARM_UP + setup.conditions.duration;
     while let Some(item) = cluster.queue.take(end) {
         cluster.process_item(item);
     }
@@ -135,13 +134,13 @@ pub fn run(setup: &Setup) -> Figures {
 impl<'a> Cluster<'a> {
     pub(super) fn new(setup: &'a Setup) -> Self {
         let conditions = &setup.conditions;
-        let (nodes, clients) = (usize::from(setup.nodes), usize::from(conditions.outstanding));
+        let (nodes, clients) = (usize::from(setup.nodes), usize::from(conditions.clients));
         let choose = Chooser::new(setup.seed);
         let mut cluster = Self {
             setup,
             choose,
             queue: EventQueue::default(),
-            wires: Wires::new(nodes + clients, conditions.bits_per_second, conditions.hop),
+            wires: Wires::new(nodes + clients, conditions.bits_per_second, conditions.hop_latency),
             members: (0..setup.nodes).map(|id| Machine::new(setup, choose, NodeId(id))).collect(),
             clients: Vec::new(),
             connections: Vec::new(),
@@ -206,7 +205,7 @@ impl<'a> Cluster<'a> {
             Scheduled::Link { node, peer, up } => self.feed(node, Input::Link { peer, up }),
             Scheduled::Turn { node } => {
                 let member = self.member(node);
-                member.turn = false;
+                member.is_turn_scheduled = false;
                 let due = member.node.as_ref().and_then(Node::deadline);
                 if matches!(due, Some((_, Timer::Turn))) {
                     self.feed(node, Input::Wake);
@@ -215,7 +214,7 @@ impl<'a> Cluster<'a> {
             Scheduled::Timer { node } => self.on_timer(node),
             Scheduled::DiskDone { node, op } => self.disk_done(node, op),
             Scheduled::ClientTimer { client } => self.client_timer(client),
-            Scheduled::Begin { client } => self.submit_request(client),
+            Scheduled::BeginOperation { client } => self.submit_request(client),
             Scheduled::Measure => self.begin_measurement(),
         }
     }
@@ -240,7 +239,7 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn send(&mut self, from: u8, to: u8, bytes: u64, content: Content) {
         let now = self.now();
-        if let Some(at) = self.wires.leave(now, usize::from(from), bytes) {
+        if let Some(at) = self.wires.send(now, usize::from(from), bytes) {
             self.meter.count_sent(usize::from(from), bytes);
             self.queue.put(at, Class::Ready, Scheduled::Switch(Frame { from, to, bytes, content }));
         }
@@ -259,7 +258,7 @@ impl<'a> Cluster<'a> {
         match content {
             Content::Peer(message) => self.feed(NodeId(to), Input::Peer { from: NodeId(from), message }),
             Content::Request(connection, request) => self.feed(NodeId(to), Input::Client { connection, request }),
-            Content::Closed(connection) => self.feed(NodeId(to), Input::Gone { connection }),
+            Content::Closed(connection) => self.feed(NodeId(to), Input::ClientClosed { connection }),
             Content::Connect { endpoint, attempt } => self.on_connect(from, NodeId(to), endpoint, attempt),
             content => self.deliver_to_client(to - self.setup.nodes, content),
         }
@@ -269,12 +268,12 @@ impl<'a> Cluster<'a> {
     /// unanswered if the machine has no power.
     fn on_connect(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
         let member = self.member(to);
-        let (is_running, powered) = (member.node.is_some(), member.powered);
+        let (is_running, is_powered) = (member.node.is_some(), member.is_powered);
         let connection = is_running.then(|| {
             self.connections.push(ClientConnection { client: from - self.setup.nodes, endpoint, node: to });
             ConnectionId(self.connections.len() as u64 - 1)
         });
-        if powered {
+        if is_powered {
             self.send(to.0, from, 0, Content::ConnectResult { endpoint, attempt, connection });
         }
     }
@@ -294,11 +293,11 @@ impl<'a> Cluster<'a> {
         let local_time = member.clock.read(now);
         let opened = Node::open(config, Store::default(), seed, local_time, &mut member.disk);
         member.node = Some(opened.expect("a freshly formatted disk opens"));
-        member.powered = true;
+        member.is_powered = true;
         for peer in (0..self.setup.nodes).map(NodeId) {
             if peer != id && self.member(peer).node.is_some() {
                 // The link comes up after the time of a handshake.
-                let at = now + self.wires.distance(usize::from(id.0), usize::from(peer.0)).times(2);
+                let at = now + self.wires.latency(usize::from(id.0), usize::from(peer.0)).times(2);
                 self.queue.put(at, Class::Ready, Scheduled::Link { node: id, peer, up: true });
                 self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: true });
             }
@@ -331,7 +330,7 @@ impl<'a> Cluster<'a> {
             }
             Output::Disk { op, action } => self.submit_disk_op(id, op, action),
             Output::Note(note) => self.note(id, &note),
-            Output::Close { .. } | Output::Stopped => unreachable!("nobody asks a node to stop"),
+            Output::Close { .. } | Output::Stopped => unreachable!("a study never asks a node to stop"),
             Output::Fence(fault) => panic!("{id} stops itself although nothing is wrong: {fault}"),
         }
     }
@@ -353,7 +352,7 @@ impl<'a> Cluster<'a> {
         let (now, choose) = (self.now(), self.choose);
         let member = self.member(id);
         // The latency varies from 0.5 to 1.5 times the average, so that clients do not settle into a fixed cycle.
-        let latency_range = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
+        let latency_range = (Span(member.disk_latency.0 / 2), Span(member.disk_latency.0 / 2 * 3));
         let latency = choose.span(latency_range, Stream::DiskLatency, &[u64::from(id.0), op.0]);
         if member.disk.submit(op, 1, action, latency) {
             self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
@@ -392,7 +391,7 @@ impl<'a> Cluster<'a> {
         let member = &mut self.members[usize::from(id.0)];
         let Some((deadline, timer)) = member.node.as_ref().and_then(Node::deadline) else { return };
         if timer == Timer::Turn {
-            if !mem::replace(&mut member.turn, true) {
+            if !mem::replace(&mut member.is_turn_scheduled, true) {
                 self.queue.put(now, Class::Turn, Scheduled::Turn { node: id });
             }
             return;
@@ -429,24 +428,24 @@ impl<'a> Cluster<'a> {
             Fault::LeaderSilent => self.kill(leader, false),
             Fault::FollowerDead => self.kill(nth(1), false),
             Fault::FollowerSlow => {
-                self.wires.slow_down(usize::from(nth(1).0), SLOW);
+                self.wires.slow_down(usize::from(nth(1).0), SLOWDOWN_FACTOR);
                 let member = self.member(nth(1));
-                member.sync = member.sync.times(SLOW);
+                member.disk_latency = member.disk_latency.times(SLOWDOWN_FACTOR);
             }
             _ => {}
         }
     }
 
     /// Stops a node permanently. If its machine still has power, all peers and clients are notified.
-    fn kill(&mut self, id: NodeId, powered: bool) {
+    fn kill(&mut self, id: NodeId, is_powered: bool) {
         let now = self.now();
         let member = self.member(id);
-        (member.node, member.leading, member.powered) = (None, None, powered);
-        if !powered {
+        (member.node, member.leading, member.is_powered) = (None, None, is_powered);
+        if !is_powered {
             return;
         }
         for peer in (0..self.setup.nodes).map(NodeId).filter(|peer| *peer != id) {
-            let at = now + self.wires.distance(usize::from(id.0), usize::from(peer.0));
+            let at = now + self.wires.latency(usize::from(id.0), usize::from(peer.0));
             self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: false });
         }
         for position in 0..self.connections.len() {
@@ -473,10 +472,10 @@ impl Machine {
             disk,
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             leading: None,
-            turn: false,
+            is_turn_scheduled: false,
             timer: None,
-            sync: setup.conditions.sync,
-            powered: false,
+            disk_latency: setup.conditions.sync,
+            is_powered: false,
         }
     }
 }

@@ -31,7 +31,7 @@ const MEMORY_SLACK: u64 = 16 << 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// Processor time in nanoseconds.
-    pub processor: Option<u64>,
+    pub cpu_nanos: Option<u64>,
     /// Resident memory in bytes.
     pub memory: Option<u64>,
 }
@@ -47,7 +47,7 @@ pub struct Interval {
     /// The size in bytes of the fullest disk at the end.
     pub disk: u64,
     /// Processor time in nanoseconds.
-    pub processor: Option<u64>,
+    pub cpu_nanos: Option<u64>,
     /// Resident memory at the end in bytes.
     pub memory: Option<u64>,
 }
@@ -56,15 +56,15 @@ pub struct Interval {
 pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
     let conditions = Conditions {
         bits_per_second: 10_000_000_000,
-        hop: Span::micros(20),
+        hop_latency: Span::micros(20),
         sync: Span::micros(100),
-        outstanding: 32,
+        clients: 32,
         payload: 64,
         snapshot_interval,
         segment: (SEGMENT_BYTES, 512),
         ..Conditions::default()
     };
-    Setup { nodes: 3, replication: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
+    Setup { nodes: 3, phase2_size: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
 }
 
 /// Runs a cluster for this many commits, in intervals. `usage` is called after each interval.
@@ -78,9 +78,9 @@ pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interv
         let events = cluster.events();
         let (figures, snapshots) = cluster.interval(requests);
         let now = usage();
-        let processor = now.processor.zip(before.processor).map(|(now, before)| now.saturating_sub(before));
+        let cpu_nanos = now.cpu_nanos.zip(before.cpu_nanos).map(|(now, before)| now.saturating_sub(before));
         let (events, disk) = (cluster.events() - events, cluster.disk_bytes());
-        intervals.push(Interval { figures, events, snapshots, disk, processor, memory: now.memory });
+        intervals.push(Interval { figures, events, snapshots, disk, cpu_nanos, memory: now.memory });
         before = now;
     }
     intervals
@@ -95,7 +95,7 @@ struct Column {
 const COLUMNS: [Column; 5] = [
     Column { name: "events", of: |it| it.figures.per_commit(it.events) },
     Column { name: "messages", of: |it| it.figures.per_commit(it.figures.messages) },
-    Column { name: "leader out B", of: |it| it.figures.per_commit(it.figures.leader_sent) },
+    Column { name: "leader out B", of: |it| it.figures.per_commit(it.figures.leader_sent_bytes) },
     Column { name: "disk ops", of: |it| it.figures.per_commit(it.figures.syncs) },
     Column { name: "p99 us", of: |it| it.figures.latency[2].0 as f64 / 1e3 },
 ];
@@ -108,7 +108,11 @@ pub fn findings(intervals: &[Interval]) -> Vec<Finding> {
         .map(|Column { name, of }| {
             let (before, after) = (of(first), of(last));
             let claim = format!("{name}: at most {:.0} % more in the last tenth than in the first", GROWTH_MAX * 100.0);
-            Finding { claim, found: format!("{before:.2} and {after:.2}"), holds: after <= before * (1.0 + GROWTH_MAX) }
+            Finding {
+                claim,
+                measured: format!("{before:.2} and {after:.2}"),
+                holds: after <= before * (1.0 + GROWTH_MAX),
+            }
         })
         .collect();
     let disk = ("disk", Some(first.disk), Some(last.disk), DISK_SLACK);
@@ -117,13 +121,13 @@ pub fn findings(intervals: &[Interval]) -> Vec<Finding> {
         let (Some(before), Some(after)) = (before, after) else { continue };
         findings.push(Finding {
             claim: format!("{name}: at most {:.1} MiB more after the last tenth than after the first", mib(slack)),
-            found: format!("{:.1} and {:.1} MiB", mib(before), mib(after)),
+            measured: format!("{:.1} and {:.1} MiB", mib(before), mib(after)),
             holds: after <= before + slack,
         });
     }
     findings.push(Finding {
         claim: "every tenth took snapshots, and no request failed".into(),
-        found: format!("{} snapshots", intervals.iter().map(|interval| interval.snapshots).sum::<u64>()),
+        measured: format!("{} snapshots", intervals.iter().map(|interval| interval.snapshots).sum::<u64>()),
         holds: intervals.iter().all(|interval| interval.snapshots > 0 && interval.figures.failed == 0),
     });
     findings
@@ -142,14 +146,14 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
         let _ = write!(text, "{nth:>8}{:>9}", interval.figures.commits);
         COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.of)(interval)));
         let shown = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.2}"));
-        let processor = interval.processor.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
+        let cpu_nanos = interval.cpu_nanos.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
         let (disk, memory) = (mib(interval.disk), shown(interval.memory.map(mib)));
-        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", interval.snapshots, shown(processor));
+        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", interval.snapshots, shown(cpu_nanos));
     }
     text += "\nEvents, messages, bytes, disk operations and processor time are per commit.\n\n";
     for finding in findings {
         let verdict = if finding.holds { "holds" } else { "FAILS" };
-        let _ = writeln!(text, "{verdict}  {}: {}", finding.claim, finding.found);
+        let _ = writeln!(text, "{verdict}  {}: {}", finding.claim, finding.measured);
     }
     text
 }

@@ -9,9 +9,9 @@ use super::{
 use iosdb_core::Participant;
 
 /// Maximum time without a leader, in election timeouts.
-pub const OUTAGE_MAX: f64 = 4.0;
+pub const OUTAGE_TIMEOUTS_MAX: f64 = 4.0;
 /// Maximum latency with one dead or slow follower, as a multiple of the latency of a healthy cluster.
-pub const FOLLOWER_MAX: f64 = 2.0;
+pub const LATENCY_RATIO_MAX: f64 = 2.0;
 /// Relative differences below this count as equal.
 const NOISE: f64 = 0.03;
 
@@ -20,7 +20,7 @@ const NOISE: f64 = 0.03;
 pub struct Finding {
     pub claim: String,
     /// The measured values.
-    pub found: String,
+    pub measured: String,
     /// Whether the expectation is met.
     pub holds: bool,
 }
@@ -51,8 +51,8 @@ struct Ratio {
 
 /// The smallest and the largest ratio as text.
 fn format_range(ratios: &[Ratio]) -> String {
-    let least = ratios.iter().min_by(|a, b| a.value.total_cmp(&b.value)).expect("there are some");
-    let most = ratios.iter().max_by(|a, b| a.value.total_cmp(&b.value)).expect("there are some");
+    let least = ratios.iter().min_by(|a, b| a.value.total_cmp(&b.value)).expect("there is at least one ratio");
+    let most = ratios.iter().max_by(|a, b| a.value.total_cmp(&b.value)).expect("there is at least one ratio");
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
@@ -60,8 +60,8 @@ fn format_range(ratios: &[Ratio]) -> String {
 /// member.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
     let figures = |nodes: u8, cell: Option<(u8, Mode)>| {
-        let (replication, mode) = cell?;
-        study.cell(nodes, replication, mode).map(of)
+        let (phase2_size, mode) = cell?;
+        study.cell(nodes, phase2_size, mode).map(of)
     };
     let ratio = |nodes: &u8| {
         let [one, other] = cells(*nodes);
@@ -84,13 +84,13 @@ fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     let better = |gain: f64, ratio: &Ratio| gain > 1.0 + NOISE || mode.growth_max.is_some() && ratio.at == "n=3";
     vec![
         Finding {
-            claim: format!("{name}: Q2 = 1 commits more than a majority does, times"),
-            found: format_range(&throughput),
+            claim: format!("{name}: Q2 = 1 has a higher throughput than a majority; ratio"),
+            measured: format_range(&throughput),
             holds: throughput.iter().all(|ratio| ratio.value > 1.0 - NOISE && better(ratio.value, ratio)),
         },
         Finding {
-            claim: format!("{name}: at less latency (median), times"),
-            found: format_range(&latency),
+            claim: format!("{name}: Q2 = 1 has a lower median latency than a majority; ratio"),
+            measured: format_range(&latency),
             holds: latency.iter().all(|ratio| ratio.value < 1.0 + NOISE && better(1.0 / ratio.value, ratio)),
         },
     ]
@@ -101,18 +101,18 @@ fn thrifty(study: &Study) -> Vec<Finding> {
     let cells =
         |nodes: u8| ["thrifty", "simple"].map(|name| mode(study, name).map(|mode| (Setup::majority(nodes), mode)));
     let throughput = compare(study, cells, Figures::throughput);
-    let leader_bytes = compare(study, cells, |figures| figures.per_commit(figures.leader_sent));
+    let leader_bytes = compare(study, cells, |figures| figures.per_commit(figures.leader_sent_bytes));
     let Some(largest) = throughput.last() else { return Vec::new() };
     vec![
         Finding {
-            claim: "thrifty: bytes sent by the leader for each commit, compared with a broadcast, times".to_string(),
-            found: format_range(&leader_bytes),
+            claim: "thrifty: the leader sends fewer bytes per commit than with a broadcast; ratio".to_string(),
+            measured: format_range(&leader_bytes),
             holds: leader_bytes.iter().all(|ratio| ratio.value < 1.0 - NOISE),
         },
         Finding {
-            claim: "thrifty: a majority commits more than with a broadcast where the leader's uplink is full, times"
+            claim: "thrifty: throughput is higher than with a broadcast if the leader's uplink is saturated; ratio"
                 .to_string(),
-            found: format_range(&throughput),
+            measured: format_range(&throughput),
             holds: largest.value > 1.0 + NOISE || !is_uplink_full(study),
         },
     ]
@@ -122,23 +122,24 @@ fn thrifty(study: &Study) -> Vec<Finding> {
 fn is_uplink_full(study: &Study) -> bool {
     let (Some(simple), Some(nodes)) = (mode(study, "simple"), study.plan.nodes.iter().max()) else { return false };
     let Some(figures) = study.cell(*nodes, Setup::majority(*nodes), simple) else { return false };
-    let sending_seconds = figures.leader_sent as f64 * 8.0 / study.plan.conditions.bits_per_second as f64;
-    sending_seconds > figures.measured.0 as f64 / 2e9
+    let sending_seconds = figures.leader_sent_bytes as f64 * 8.0 / study.plan.conditions.bits_per_second as f64;
+    sending_seconds > figures.duration.0 as f64 / 2e9
 }
 
 /// The growth of the leader's outgoing bytes from the smallest to the largest cluster, with majorities.
 fn leader_traffic_growth(study: &Study, mode: Mode) -> Option<Finding> {
     let (least, most) = (study.plan.nodes.iter().min()?, study.plan.nodes.iter().max()?);
-    let sent = |nodes: u8| study.cell(nodes, Setup::majority(nodes), mode).map(|it| it.per_commit(it.leader_sent));
+    let sent =
+        |nodes: u8| study.cell(nodes, Setup::majority(nodes), mode).map(|it| it.per_commit(it.leader_sent_bytes));
     let growth = sent(*most)? / sent(*least)?;
     let peers_ratio = f64::from(most - 1) / f64::from((*least).max(2) - 1);
     let growth_max = mode.growth_max.filter(|_| least < most)?;
     Some(Finding {
         claim: format!(
-            "{}: the bytes sent by the leader for each commit hardly grow with the cluster, times",
+            "{}: the leader's outgoing bytes per commit hardly grow with the cluster size; ratio",
             mode.name
         ),
-        found: format!("{growth:.2} from n={least} to n={most}, where the others are {peers_ratio:.2} times as many"),
+        measured: format!("{growth:.2} from n={least} to n={most}, with {peers_ratio:.2} times as many followers"),
         holds: growth < growth_max,
     })
 }
@@ -148,7 +149,7 @@ fn leader_traffic_growth(study: &Study, mode: Mode) -> Option<Finding> {
 pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
     let mut groups: Vec<(&Run, Vec<f64>)> = Vec::new();
     for run in study.part(Part::Outages) {
-        let gap = run.figures.gap.0 as f64 / run.setup.options().election_timeout.0 as f64;
+        let gap = run.figures.longest_gap.0 as f64 / run.setup.options().election_timeout.0 as f64;
         let same_group = |first: &Run| Setup { seed: first.setup.seed, ..run.setup.clone() } == first.setup;
         match groups.last_mut().filter(|(first, _)| same_group(first)) {
             Some((_, gaps)) => gaps.push(gap),
@@ -161,17 +162,17 @@ pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
 
 fn outages(study: &Study) -> Option<Finding> {
     let worst = |(run, gaps): (&Run, Vec<f64>)| {
-        let Setup { nodes, replication, mode, fault, .. } = &run.setup;
+        let Setup { nodes, phase2_size, mode, fault, .. } = &run.setup;
         Ratio {
             value: gaps[gaps.len() - 1],
-            at: format!("{}, n={nodes}, Q2={replication}, {}", fault.name(), mode.name),
+            at: format!("{}, n={nodes}, Q2={phase2_size}, {}", fault.name(), mode.name),
         }
     };
     let worst: Vec<Ratio> = gaps_in_timeouts(study).into_iter().map(worst).collect();
     (!worst.is_empty()).then(|| Finding {
-        claim: format!("clients are answered again within {OUTAGE_MAX} election timeouts, worst of each outage"),
-        found: format_range(&worst),
-        holds: worst.iter().all(|ratio| ratio.value <= OUTAGE_MAX),
+        claim: format!("service resumes within {OUTAGE_TIMEOUTS_MAX} election timeouts; worst run of each outage"),
+        measured: format_range(&worst),
+        holds: worst.iter().all(|ratio| ratio.value <= OUTAGE_TIMEOUTS_MAX),
     })
 }
 
@@ -185,17 +186,17 @@ fn followers(study: &Study) -> Vec<Finding> {
             if faulty.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }
-            let Setup { replication, mode, .. } = &faulty.setup;
+            let Setup { phase2_size, mode, .. } = &faulty.setup;
             Some(Ratio {
                 value: faulty.figures.latency[2].0 as f64 / healthy,
-                at: format!("Q2={replication}, {}", mode.name),
+                at: format!("Q2={phase2_size}, {}", mode.name),
             })
         };
         let ratios: Vec<Ratio> = runs.chunks(3).filter_map(ratio).collect();
         (!ratios.is_empty()).then(|| Finding {
-            claim: format!("{}: 99th percentile within {FOLLOWER_MAX} times the healthy one", fault.name()),
-            found: format_range(&ratios),
-            holds: ratios.iter().all(|ratio| ratio.value <= FOLLOWER_MAX),
+            claim: format!("{}: 99th percentile within {LATENCY_RATIO_MAX} times the healthy one", fault.name()),
+            measured: format_range(&ratios),
+            holds: ratios.iter().all(|ratio| ratio.value <= LATENCY_RATIO_MAX),
         })
     };
     [Fault::FollowerDead, Fault::FollowerSlow].into_iter().filter_map(finding_for).collect()

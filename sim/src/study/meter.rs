@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct Meter {
     /// The start of the measurement; nothing is counted before it.
-    since: Option<Time>,
+    started_at: Option<Time>,
     /// Bytes sent and received by each member, including traffic with clients.
     sent: Vec<u64>,
     received: Vec<u64>,
@@ -15,8 +15,8 @@ pub struct Meter {
     kinds: BTreeMap<MessageKind, (u64, u64)>,
     syncs: u64,
     latencies: Vec<Span>,
-    last_done: Time,
-    gap: Span,
+    last_answer_at: Time,
+    longest_gap: Span,
     failed: u64,
     elections: u64,
     snapshots: u64,
@@ -27,7 +27,7 @@ pub struct Meter {
 pub struct Figures {
     /// The number of requests answered.
     pub commits: u64,
-    pub measured: Span,
+    pub duration: Span,
     /// Median, 90th and 99th percentile of the time from the start of a request to its answer.
     pub latency: [Span; 3],
     /// The number of messages between members.
@@ -35,13 +35,13 @@ pub struct Figures {
     /// The number and total size of messages between members, by kind.
     pub kinds: BTreeMap<MessageKind, (u64, u64)>,
     /// Bytes sent and received by the member with the most traffic.
-    pub busiest: u64,
+    pub busiest_member_bytes: u64,
     /// Bytes sent by the leader.
-    pub leader_sent: u64,
+    pub leader_sent_bytes: u64,
     /// The number of disk operations of all members.
     pub syncs: u64,
     /// The longest time without an answered request.
-    pub gap: Span,
+    pub longest_gap: Span,
     /// The number of requests that ended as not done or unknown.
     pub failed: u64,
     /// The number of times that a member became leader.
@@ -53,7 +53,7 @@ pub struct Figures {
 impl Figures {
     /// Requests per second.
     pub fn throughput(&self) -> f64 {
-        self.commits as f64 * 1e9 / self.measured.0 as f64
+        self.commits as f64 * 1e9 / self.duration.0 as f64
     }
 
     /// A count divided by the number of answered requests.
@@ -65,14 +65,14 @@ impl Figures {
 impl Meter {
     pub fn new(members: usize) -> Self {
         Self {
-            since: None,
+            started_at: None,
             sent: vec![0; members],
             received: vec![0; members],
             kinds: BTreeMap::new(),
             syncs: 0,
             latencies: Vec::new(),
-            last_done: Time::ZERO,
-            gap: Span::ZERO,
+            last_answer_at: Time::ZERO,
+            longest_gap: Span::ZERO,
             failed: 0,
             elections: 0,
             snapshots: 0,
@@ -85,7 +85,7 @@ impl Meter {
     }
 
     pub fn count_snapshot(&mut self) {
-        self.snapshots += u64::from(self.since.is_some());
+        self.snapshots += u64::from(self.started_at.is_some());
     }
 
     pub fn snapshots(&self) -> u64 {
@@ -94,26 +94,26 @@ impl Meter {
 
     /// Starts the measurement.
     pub fn begin(&mut self, now: Time) {
-        self.since = Some(now);
-        self.last_done = now;
+        self.started_at = Some(now);
+        self.last_answer_at = now;
     }
 
     /// Counts bytes that a member sends. Does nothing if the sender is a client.
     pub fn count_sent(&mut self, from: usize, bytes: u64) {
-        if let Some(sent) = self.sent.get_mut(from).filter(|_| self.since.is_some()) {
+        if let Some(sent) = self.sent.get_mut(from).filter(|_| self.started_at.is_some()) {
             *sent += bytes;
         }
     }
 
     /// Counts bytes that a member receives. Does nothing if the receiver is a client.
     pub fn count_received(&mut self, to: usize, bytes: u64) {
-        if let Some(received) = self.received.get_mut(to).filter(|_| self.since.is_some()) {
+        if let Some(received) = self.received.get_mut(to).filter(|_| self.started_at.is_some()) {
             *received += bytes;
         }
     }
 
     pub fn count_message(&mut self, kind: MessageKind, bytes: u64) {
-        if self.since.is_some() {
+        if self.started_at.is_some() {
             let (messages, sum) = self.kinds.entry(kind).or_default();
             *messages += 1;
             *sum += bytes;
@@ -121,25 +121,25 @@ impl Meter {
     }
 
     pub fn count_sync(&mut self) {
-        self.syncs += u64::from(self.since.is_some());
+        self.syncs += u64::from(self.started_at.is_some());
     }
 
     pub fn count_election(&mut self) {
-        self.elections += u64::from(self.since.is_some());
+        self.elections += u64::from(self.started_at.is_some());
     }
 
     /// Records the answer to a request that started at `began`.
     pub fn count_answer(&mut self, began: Time, now: Time) {
-        if self.since.is_some() {
+        if self.started_at.is_some() {
             self.latencies.push(now.since(began));
-            self.gap = self.gap.max(now.since(self.last_done));
-            self.last_done = now;
+            self.longest_gap = self.longest_gap.max(now.since(self.last_answer_at));
+            self.last_answer_at = now;
         }
     }
 
     /// Counts a request that ended as not done or unknown.
     pub fn count_failure(&mut self) {
-        self.failed += u64::from(self.since.is_some());
+        self.failed += u64::from(self.started_at.is_some());
     }
 
     /// Computes the figures. `leader` is the leader at the start of the measurement.
@@ -148,14 +148,14 @@ impl Meter {
         let total = |position: usize| self.sent[position] + self.received[position];
         Figures {
             commits: self.latencies.len() as u64,
-            measured: now.since(self.since.expect("a run ends after measuring began")),
+            duration: now.since(self.started_at.expect("a run ends after measuring began")),
             latency: [50, 90, 99].map(|percent| percentile(&self.latencies, percent)),
             messages: self.kinds.values().map(|(messages, _)| messages).sum(),
-            busiest: (0..self.sent.len()).map(total).max().unwrap_or(0),
-            leader_sent: self.sent[leader],
+            busiest_member_bytes: (0..self.sent.len()).map(total).max().unwrap_or(0),
+            leader_sent_bytes: self.sent[leader],
             kinds: self.kinds,
             syncs: self.syncs,
-            gap: self.gap.max(now.since(self.last_done)),
+            longest_gap: self.longest_gap.max(now.since(self.last_answer_at)),
             failed: self.failed,
             elections: self.elections,
             digest,
@@ -196,8 +196,8 @@ mod tests {
         }
         meter.count_received(1, 4);
         let figures = meter.finish(Time(200), 0, 1);
-        assert_eq!((figures.commits, figures.gap, figures.measured), (2, Span(85), Span(100)));
-        assert_eq!((figures.busiest, figures.leader_sent), (9, 7));
+        assert_eq!((figures.commits, figures.longest_gap, figures.duration), (2, Span(85), Span(100)));
+        assert_eq!((figures.busiest_member_bytes, figures.leader_sent_bytes), (9, 7));
         assert_eq!(figures.latency, [Span(5), Span(10), Span(10)]);
     }
 }

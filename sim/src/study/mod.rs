@@ -38,7 +38,7 @@ use std::sync::{
 };
 
 /// The cluster size for which outages and followers are studied in every mode.
-pub const TYPICAL: u8 = 5;
+pub const TYPICAL_NODES: u8 = 5;
 
 /// One of the three questions that a study answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,30 +103,31 @@ impl Plan {
         setups
     }
 
-    fn setup(&self, nodes: u8, replication: u8, mode: Mode, fault: Fault) -> Setup {
-        Setup { nodes, replication, mode, fault, conditions: self.conditions.clone(), seed: self.seed }
+    fn setup(&self, nodes: u8, phase2_size: u8, mode: Mode, fault: Fault) -> Setup {
+        Setup { nodes, phase2_size, mode, fault, conditions: self.conditions.clone(), seed: self.seed }
     }
 
     fn grid(&self) -> Vec<Setup> {
         let mut setups = Vec::new();
         for nodes in &self.nodes {
-            for replication in 1..=Setup::majority(*nodes) {
-                let cells = self.modes.iter().map(|mode| self.setup(*nodes, replication, *mode, Fault::None));
+            for phase2_size in 1..=Setup::majority(*nodes) {
+                let cells = self.modes.iter().map(|mode| self.setup(*nodes, phase2_size, *mode, Fault::None));
                 setups.extend(cells);
             }
         }
         setups
     }
 
-    /// The outage runs: a cluster of [`TYPICAL`] size in every mode. The first mode is also run with a small cluster
+    /// The outage runs: [`TYPICAL_NODES`] members in every mode. The first mode is also run with a small cluster
     /// and with a small phase 2 quorum.
     fn outages(&self) -> Vec<Setup> {
-        let mut clusters: Vec<_> = self.modes.iter().map(|mode| (TYPICAL, Setup::majority(TYPICAL), *mode)).collect();
-        clusters.extend(self.modes.iter().take(1).flat_map(|mode| [(3, 2, *mode), (TYPICAL, 2, *mode)]));
+        let mut clusters: Vec<_> =
+            self.modes.iter().map(|mode| (TYPICAL_NODES, Setup::majority(TYPICAL_NODES), *mode)).collect();
+        clusters.extend(self.modes.iter().take(1).flat_map(|mode| [(3, 2, *mode), (TYPICAL_NODES, 2, *mode)]));
         let mut setups = Vec::new();
-        for (nodes, replication, mode) in clusters {
+        for (nodes, phase2_size, mode) in clusters {
             for fault in Fault::OUTAGES {
-                let setup = self.setup(nodes, replication, mode, fault);
+                let setup = self.setup(nodes, phase2_size, mode, fault);
                 setups.extend((0..u64::from(self.tries)).map(|nth| Setup { seed: self.seed + nth, ..setup.clone() }));
             }
         }
@@ -136,9 +137,9 @@ impl Plan {
     fn followers(&self) -> Vec<Setup> {
         let mut setups = Vec::new();
         for mode in &self.modes {
-            for replication in 1..=Setup::majority(TYPICAL) {
+            for phase2_size in 1..=Setup::majority(TYPICAL_NODES) {
                 let faults = [Fault::None, Fault::FollowerDead, Fault::FollowerSlow];
-                setups.extend(faults.map(|fault| self.setup(TYPICAL, replication, *mode, fault)));
+                setups.extend(faults.map(|fault| self.setup(TYPICAL_NODES, phase2_size, *mode, fault)));
             }
         }
         setups
@@ -180,9 +181,9 @@ impl Study {
     }
 
     /// The figures of one cell of the grid, if it was studied.
-    pub fn cell(&self, nodes: u8, replication: u8, mode: Mode) -> Option<&Figures> {
+    pub fn cell(&self, nodes: u8, phase2_size: u8, mode: Mode) -> Option<&Figures> {
         let wanted = |run: &&Run| {
-            (run.setup.nodes, run.setup.replication, run.setup.mode.name) == (nodes, replication, mode.name)
+            (run.setup.nodes, run.setup.phase2_size, run.setup.mode.name) == (nodes, phase2_size, mode.name)
         };
         self.part(Part::Grid).find(wanted).map(|run| &run.figures)
     }

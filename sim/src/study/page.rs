@@ -26,9 +26,9 @@ pub fn html(study: &Study, findings: &[Finding]) -> String {
         escape(&conditions(study))
     );
     page += "<h2>Findings</h2>\n<ul>\n";
-    for Finding { claim, found, holds } in findings {
+    for Finding { claim, measured, holds } in findings {
         let verdict = if *holds { "holds" } else { "<span class=\"fails\">fails</span>" };
-        page += &format!("<li>{verdict}: {}: {}</li>\n", escape(claim), escape(found));
+        page += &format!("<li>{verdict}: {}: {}</li>\n", escape(claim), escape(measured));
     }
     page += "</ul>\n<h2>Modes</h2>\n<ul>\n";
     for mode in &study.plan.modes {
@@ -67,8 +67,9 @@ fn plots(study: &Study) -> Vec<Plot> {
     };
     let throughput: (&str, Quantity) = ("commits/s", Figures::throughput);
     let latency: (&str, Quantity) = ("median latency, ms", |figures| millis(figures.latency[0]));
-    let leader: (&str, Quantity) = ("bytes out of the leader, per commit", |it| it.per_commit(it.leader_sent));
-    let busiest: (&str, Quantity) = ("bytes of the busiest member, per commit", |it| it.per_commit(it.busiest));
+    let leader: (&str, Quantity) = ("bytes out of the leader, per commit", |it| it.per_commit(it.leader_sent_bytes));
+    let busiest: (&str, Quantity) =
+        ("bytes of the busiest member, per commit", |it| it.per_commit(it.busiest_member_bytes));
     let messages: (&str, Quantity) = ("messages between members, per commit", |it| it.per_commit(it.messages));
     let mut plots = Vec::new();
     for (y_label, value_of) in [throughput, latency, leader, busiest, messages] {
@@ -85,9 +86,9 @@ fn is_grid_run(run: &Run) -> bool {
     run.part == super::Part::Grid
 }
 
-fn by_nodes(study: &Study, quorum_label: &str, replication: fn(u8) -> u8, y_label: &str, value_of: Quantity) -> Plot {
+fn by_nodes(study: &Study, quorum_label: &str, phase2_size: fn(u8) -> u8, y_label: &str, value_of: Quantity) -> Plot {
     let series = |mode: &Mode| {
-        let point = |nodes: &u8| Some((f64::from(*nodes), value_of(study.cell(*nodes, replication(*nodes), *mode)?)));
+        let point = |nodes: &u8| Some((f64::from(*nodes), value_of(study.cell(*nodes, phase2_size(*nodes), *mode)?)));
         Series { name: mode.name.to_string(), points: study.plan.nodes.iter().filter_map(point).collect() }
     };
     Plot {
@@ -100,7 +101,7 @@ fn by_nodes(study: &Study, quorum_label: &str, replication: fn(u8) -> u8, y_labe
 
 fn by_quorum(study: &Study, nodes: u8, y_label: &str, value_of: Quantity) -> Plot {
     let series = |mode: &Mode| {
-        let point = |replication: u8| Some((f64::from(replication), value_of(study.cell(nodes, replication, *mode)?)));
+        let point = |phase2_size: u8| Some((f64::from(phase2_size), value_of(study.cell(nodes, phase2_size, *mode)?)));
         Series { name: mode.name.to_string(), points: (1..=Setup::majority(nodes)).filter_map(point).collect() }
     };
     Plot {

@@ -21,10 +21,10 @@ pub struct Plot {
 
 const WIDTH: f64 = 460.0;
 const HEIGHT: f64 = 300.0;
-const LEFT: f64 = 58.0;
-const RIGHT: f64 = 12.0;
-const TOP: f64 = 30.0;
-const BOTTOM: f64 = 44.0;
+const MARGIN_LEFT: f64 = 58.0;
+const MARGIN_RIGHT: f64 = 12.0;
+const MARGIN_TOP: f64 = 30.0;
+const MARGIN_BOTTOM: f64 = 44.0;
 /// Colours that stay distinguishable with red-green colour blindness, and dash patterns for monochrome output.
 const STROKES: [(&str, &str); 6] = [
     ("#0072b2", ""),
@@ -49,20 +49,20 @@ impl Plot {
         let x_max = points().map(|(x, _)| x).fold(f64::NEG_INFINITY, f64::max);
         let y_max = round_up(points().map(|(_, y)| y).fold(0.0, f64::max));
         let x_range = if x_max > x_min { x_max - x_min } else { 1.0 };
-        let x = |value: f64| LEFT + (value - x_min) / x_range * (WIDTH - LEFT - RIGHT);
-        let y = |value: f64| HEIGHT - BOTTOM - value / y_max * (HEIGHT - TOP - BOTTOM);
-        let (baseline, right_edge) = (y(0.0), WIDTH - RIGHT);
+        let x = |value: f64| MARGIN_LEFT + (value - x_min) / x_range * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT);
+        let y = |value: f64| HEIGHT - MARGIN_BOTTOM - value / y_max * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM);
+        let (baseline, right_edge) = (y(0.0), WIDTH - MARGIN_RIGHT);
 
         writeln!(svg, r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{}">"#, escape(&self.title))?;
-        writeln!(svg, r#"<text x="{LEFT}" y="16" class="title">{}</text>"#, escape(&self.title))?;
+        writeln!(svg, r#"<text x="{MARGIN_LEFT}" y="16" class="title">{}</text>"#, escape(&self.title))?;
         for step in 0..=4 {
             let value = y_max * f64::from(step) / 4.0;
             let at = y(value);
-            writeln!(svg, r#"<line x1="{LEFT}" y1="{at:.1}" x2="{right_edge}" y2="{at:.1}" class="grid"/>"#)?;
+            writeln!(svg, r#"<line x1="{MARGIN_LEFT}" y1="{at:.1}" x2="{right_edge}" y2="{at:.1}" class="grid"/>"#)?;
             writeln!(
                 svg,
                 r#"<text x="{:.1}" y="{:.1}" class="tick end">{}</text>"#,
-                LEFT - 5.0,
+                MARGIN_LEFT - 5.0,
                 at + 4.0,
                 format_tick(value)
             )?;
@@ -72,14 +72,14 @@ impl Plot {
             writeln!(svg, r#"<text x="{:.1}" y="{:.1}" class="tick mid">{value}</text>"#, x(value), baseline + 15.0)?;
             value += 1.0;
         }
-        let x_centre = (LEFT + right_edge) / 2.0;
+        let x_centre = (MARGIN_LEFT + right_edge) / 2.0;
         writeln!(
             svg,
             r#"<text x="{x_centre}" y="{:.1}" class="tick mid">{}</text>"#,
             HEIGHT - 10.0,
             escape(&self.x_label)
         )?;
-        let y_centre = (TOP + baseline) / 2.0;
+        let y_centre = (MARGIN_TOP + baseline) / 2.0;
         let y_label = escape(&self.y_label);
         writeln!(svg, r#"<text transform="translate(12 {y_centre}) rotate(-90)" class="tick mid">{y_label}</text>"#)?;
         for (series, (colour, dashes)) in self.series.iter().zip(STROKES.iter().cycle()) {

@@ -29,20 +29,20 @@ pub const MODES: [Mode; 4] = [
     },
     Mode {
         name: "thrifty",
-        about: "the leader sends every batch to as many members as suffice, and to the others when those are late",
+        about: "the leader sends every batch to a phase 2 quorum, and to the other members only after a timeout",
         growth_max: None,
         set: |options| options.thrifty = Thrifty::On,
     },
     Mode {
         name: "delegated",
-        about: "the leader hands every batch to one of the others in turn, which sends it to all",
+        about: "the leader sends every batch to one delegate, chosen round-robin, which broadcasts it",
         growth_max: Some(1.5),
         set: |options| options.delegate = Delegate::Rotate(MEMBERS_MAX as u8),
     },
     Mode {
         name: "forwarder",
-        about: "members hand their clients' requests to the leader, and send the batches it makes of them to all; as \
-                they execute them in order before they answer, everyone is told at once what is chosen",
+        about: "members forward their clients' requests to the leader and broadcast the resulting batches; commits \
+                are announced at once, because a member must apply a batch before it answers",
         // The leader itself sends the batches of clients that are connected to it.
         growth_max: Some(2.0),
         set: |options| {
@@ -89,7 +89,7 @@ pub enum Fault {
 }
 
 /// The slowdown factor of a slow follower.
-pub const SLOW: u64 = 10;
+pub const SLOWDOWN_FACTOR: u64 = 10;
 
 impl Fault {
     /// Faults that can depose the leader.
@@ -141,11 +141,11 @@ pub struct Conditions {
     /// Rate of each machine's uplink and downlink.
     pub bits_per_second: u64,
     /// One-way latency between a machine and the switch.
-    pub hop: Span,
+    pub hop_latency: Span,
     /// Average duration of a disk operation.
     pub sync: Span,
     /// The number of clients. Each always has one request pending.
-    pub outstanding: u8,
+    pub clients: u8,
     /// Size in bytes of the value that each request writes.
     pub payload: usize,
     /// Maximum number of requests in a batch.
@@ -155,7 +155,7 @@ pub struct Conditions {
     /// Maximum size of a log segment in bytes, and its maximum number of records.
     pub segment: (u64, u32),
     /// The duration of the measurement.
-    pub measured: Span,
+    pub duration: Span,
 }
 
 impl Default for Conditions {
@@ -163,14 +163,14 @@ impl Default for Conditions {
     fn default() -> Self {
         Self {
             bits_per_second: 10_000_000,
-            hop: Span::millis(5),
+            hop_latency: Span::millis(5),
             sync: Span::micros(500),
-            outstanding: 10,
+            clients: 10,
             payload: 464,
             batch: 1,
             snapshot_interval: Options::default().snapshot_interval,
             segment: (4 << 20, 8 << 10),
-            measured: Span::secs(10),
+            duration: Span::secs(10),
         }
     }
 }
@@ -181,7 +181,7 @@ pub struct Setup {
     /// The number of members.
     pub nodes: u8,
     /// The size of a phase 2 quorum. A phase 1 quorum has the smallest size that intersects every phase 2 quorum.
-    pub replication: u8,
+    pub phase2_size: u8,
     pub mode: Mode,
     pub fault: Fault,
     pub conditions: Conditions,
@@ -202,7 +202,7 @@ impl Setup {
     pub fn configuration(&self) -> Result<Configuration, ConfigurationError> {
         Configuration::new(ConfigurationDraft {
             members: (0..self.nodes).map(NodeId).collect(),
-            quorum: QuorumSpec::Fixed(i64::from(self.replication)),
+            quorum: QuorumSpec::Fixed(i64::from(self.phase2_size)),
             // The history is small enough to fill up soon, so that a run reaches its steady state.
             history_bytes: 1 << 16,
             ..ConfigurationDraft::default()

@@ -57,7 +57,7 @@ pub fn text(study: &Study, findings: &[Finding]) -> String {
     text += "findings\n";
     for finding in findings {
         let verdict = if finding.holds { "holds" } else { "FAILS" };
-        text += &format!("  {verdict}  {}: {}\n", finding.claim, finding.found);
+        text += &format!("  {verdict}  {}: {}\n", finding.claim, finding.measured);
     }
     text + &format!("{} runs, digest {:016x}\n", study.runs.len(), study.digest())
 }
@@ -67,15 +67,15 @@ pub fn conditions(study: &Study) -> String {
     let conditions = &study.plan.conditions;
     format!(
         "Each machine has an uplink and a downlink of {} kbit/s to a switch {} away, shared by all it talks to; \
-         a disk operation takes about {}; {} clients, each waiting for one put of {} bytes at a time; at most {} a \
+         a disk operation takes about {}; {} clients, each waiting for one put of {} bytes at a time; at most {} per \
          batch; measured for {} of virtual time; seed {}.",
         conditions.bits_per_second / 1000,
-        conditions.hop,
+        conditions.hop_latency,
         conditions.sync,
-        conditions.outstanding,
+        conditions.clients,
         conditions.payload,
         conditions.batch,
-        conditions.measured,
+        conditions.duration,
         study.plan.seed
     )
 }
@@ -91,13 +91,13 @@ fn grid(study: &Study) -> Table {
         cells.push(format!("{:.1}", figures.throughput()));
         cells.extend(figures.latency.map(|latency| format!("{:.1}", millis(latency))));
         cells.push(format!("{:.2}", figures.per_commit(figures.messages)));
-        cells.push(format!("{:.0}", figures.per_commit(figures.busiest)));
-        cells.push(format!("{:.0}", figures.per_commit(figures.leader_sent)));
+        cells.push(format!("{:.0}", figures.per_commit(figures.busiest_member_bytes)));
+        cells.push(format!("{:.0}", figures.per_commit(figures.leader_sent_bytes)));
         cells.push(format!("{:.2}", figures.per_commit(figures.syncs)));
         cells
     };
     Table {
-        title: "what a commit costs: requests a second, latency in ms; and for each commit: messages between members, \
+        title: "cost of a commit: requests per second, latency in ms; and per commit: messages between members, \
                 bytes in and out of the busiest member, bytes out of the leader, disk operations of all members"
             .to_string(),
         head: vec![
@@ -119,8 +119,8 @@ fn grid(study: &Study) -> Table {
 }
 
 fn cluster_cells(setup: &Setup) -> [String; 4] {
-    let q1 = setup.nodes + 1 - setup.replication;
-    [setup.nodes.to_string(), setup.replication.to_string(), q1.to_string(), setup.mode.name.to_string()]
+    let q1 = setup.nodes + 1 - setup.phase2_size;
+    [setup.nodes.to_string(), setup.phase2_size.to_string(), q1.to_string(), setup.mode.name.to_string()]
 }
 
 fn outages(study: &Study) -> Table {
@@ -156,8 +156,8 @@ fn followers(study: &Study) -> Table {
     };
     assert!(runs.chunks(3).all(|runs| runs[0].setup.fault == Fault::None), "the healthy run comes first");
     Table {
-        title: "99th percentile of latency in ms with one follower dead, or ten times slower, and how many times the \
-                healthy one that is"
+        title: "99th percentile of latency in ms with one follower dead, or ten times slower, and its ratio to the \
+                latency of a healthy cluster"
             .to_string(),
         head: vec!["n", "Q2", "Q1", "mode", "healthy", "dead", "times", "slow", "times"],
         rows: runs.chunks(3).map(row).collect(),
@@ -171,21 +171,21 @@ pub fn csv(study: &Study) -> String {
          busiest_bytes,leader_out_bytes,syncs,longest_gap_ns,failed,elections\n",
     );
     for Run { part, setup, figures } in &study.runs {
-        let [nodes, replication, q1, mode] = cluster_cells(setup);
+        let [nodes, phase2_size, q1, mode] = cluster_cells(setup);
         let [p50, p90, p99] = figures.latency.map(|latency| latency.0);
         text += &format!(
-            "{},{nodes},{replication},{q1},{mode},\"{}\",{},{},{},{:.3},{p50},{p90},{p99},{},{},{},{},{},{},{}\n",
+            "{},{nodes},{phase2_size},{q1},{mode},\"{}\",{},{},{},{:.3},{p50},{p90},{p99},{},{},{},{},{},{},{}\n",
             part.name(),
             setup.fault.name(),
             setup.seed,
             figures.commits,
-            figures.measured.0,
+            figures.duration.0,
             figures.throughput(),
             figures.messages,
-            figures.busiest,
-            figures.leader_sent,
+            figures.busiest_member_bytes,
+            figures.leader_sent_bytes,
             figures.syncs,
-            figures.gap.0,
+            figures.longest_gap.0,
             figures.failed,
             figures.elections,
         );

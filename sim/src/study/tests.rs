@@ -13,7 +13,7 @@ fn small_plan(parts: &[Part], nodes: &[u8]) -> Plan {
         nodes: nodes.to_vec(),
         modes: MODES.to_vec(),
         tries: 1,
-        conditions: Conditions { measured: Span::secs(2), ..Conditions::default() },
+        conditions: Conditions { duration: Span::secs(2), ..Conditions::default() },
         seed: 7,
     }
 }
@@ -38,7 +38,7 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let [simple, thrifty, delegated] = [MODES[0], MODES[1], MODES[2]];
     let median_ms = table::millis(majority(5, simple).latency[0]);
     assert!((40.0..60.0).contains(&median_ms), "two round trips plus transmission time, not {median_ms} ms");
-    let out = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent);
+    let out = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent_bytes);
     assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(5, simple)), "four copies of the value, not {}", out(5, simple));
     assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(9, thrifty)), "four copies, not {}", out(9, thrifty));
     assert!(majority(9, thrifty).throughput() > majority(9, simple).throughput());
@@ -60,7 +60,7 @@ fn failed_claim_is_reported() {
 fn clients_are_answered_again_after_the_leader_is_lost() {
     let plan = Plan {
         modes: vec![MODES[0]],
-        conditions: Conditions { measured: Span::secs(5), ..Conditions::default() },
+        conditions: Conditions { duration: Span::secs(5), ..Conditions::default() },
         ..small_plan(&[Part::Outages, Part::Followers], &[])
     };
     let study = plan.run(2, &|| {});

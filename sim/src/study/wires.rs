@@ -22,39 +22,39 @@ const SECOND: u64 = 1_000_000_000;
 #[derive(Clone, Copy, Debug)]
 struct Wire {
     /// The time at which everything queued on the uplink will have been sent.
-    up_free: Time,
+    uplink_free_at: Time,
     /// The time at which everything queued for this machine at the switch will have been sent.
-    down_free: Time,
+    downlink_free_at: Time,
     /// The factor by which this machine's bandwidth is reduced and its latency increased.
-    slow: u64,
+    slowdown: u64,
 }
 
 /// All uplinks and downlinks, and the pairs of endpoints that cannot communicate.
 #[derive(Debug)]
 pub struct Wires {
     bits_per_second: u64,
-    hop: Span,
+    hop_latency: Span,
     wires: Vec<Wire>,
     cut: Vec<bool>,
 }
 
 impl Wires {
     /// Creates `ends` endpoints, each with an uplink and a downlink of this rate and at this distance from the switch.
-    pub fn new(ends: usize, bits_per_second: u64, hop: Span) -> Self {
+    pub fn new(ends: usize, bits_per_second: u64, hop_latency: Span) -> Self {
         assert!(bits_per_second > 0, "the caller checks the rate");
-        let wire = Wire { up_free: Time::ZERO, down_free: Time::ZERO, slow: 1 };
-        Self { bits_per_second, hop, wires: vec![wire; ends], cut: vec![false; ends * ends] }
+        let wire = Wire { uplink_free_at: Time::ZERO, downlink_free_at: Time::ZERO, slowdown: 1 };
+        Self { bits_per_second, hop_latency, wires: vec![wire; ends], cut: vec![false; ends * ends] }
     }
 
     /// Sends a frame. Returns the time of its arrival at the switch, or `None` if the sender's buffer is full.
-    pub fn leave(&mut self, now: Time, from: usize, bytes: u64) -> Option<Time> {
-        let (transmit_time, hop) = self.costs(from, bytes);
+    pub fn send(&mut self, now: Time, from: usize, bytes: u64) -> Option<Time> {
+        let (transmit_time, hop_latency) = self.costs(from, bytes);
         let wire = &mut self.wires[from];
-        if wire.up_free.since(now) > BACKLOG_MAX {
+        if wire.uplink_free_at.since(now) > BACKLOG_MAX {
             return None;
         }
-        wire.up_free = wire.up_free.max(now) + transmit_time;
-        Some(wire.up_free + hop)
+        wire.uplink_free_at = wire.uplink_free_at.max(now) + transmit_time;
+        Some(wire.uplink_free_at + hop_latency)
     }
 
     /// Forwards a frame from the switch. Returns the time of its arrival at the receiver, or `None` if the pair is cut
@@ -63,10 +63,10 @@ impl Wires {
         if self.is_cut(from, to) {
             return None;
         }
-        let (transmit_time, hop) = self.costs(to, bytes);
+        let (transmit_time, hop_latency) = self.costs(to, bytes);
         let wire = &mut self.wires[to];
-        wire.down_free = wire.down_free.max(now) + transmit_time;
-        Some(wire.down_free + hop)
+        wire.downlink_free_at = wire.downlink_free_at.max(now) + transmit_time;
+        Some(wire.downlink_free_at + hop_latency)
     }
 
     /// From now on frames from one endpoint to the other are lost.
@@ -82,19 +82,19 @@ impl Wires {
 
     /// Divides the bandwidth of an endpoint by this factor, and multiplies its latency by the same factor.
     pub fn slow_down(&mut self, end: usize, times: u64) {
-        self.wires[end].slow = times;
+        self.wires[end].slowdown = times;
     }
 
     /// The time that an empty message, such as a handshake or a reset, takes between two endpoints.
-    pub fn distance(&self, from: usize, to: usize) -> Span {
-        self.hop.times(self.wires[from].slow) + self.hop.times(self.wires[to].slow)
+    pub fn latency(&self, from: usize, to: usize) -> Span {
+        self.hop_latency.times(self.wires[from].slowdown) + self.hop_latency.times(self.wires[to].slowdown)
     }
 
     /// The transmission time of a frame on a link of this endpoint, and the link's propagation delay.
     fn costs(&self, end: usize, bytes: u64) -> (Span, Span) {
-        let slow = self.wires[end].slow;
+        let slowdown = self.wires[end].slowdown;
         let nanos = (bytes * 8 * SECOND).div_ceil(self.bits_per_second);
-        (Span(nanos * slow), self.hop.times(slow))
+        (Span(nanos * slowdown), self.hop_latency.times(slowdown))
     }
 
     fn position(&self, from: usize, to: usize) -> usize {
@@ -118,20 +118,20 @@ mod tests {
     #[test]
     fn frame_is_transmitted_and_delayed_on_both_links() {
         let mut wires = wires();
-        let at_switch = wires.leave(ms(0), 0, 1250).unwrap();
+        let at_switch = wires.send(ms(0), 0, 1250).unwrap();
         assert_eq!(at_switch, ms(6));
         assert_eq!(wires.forward(at_switch, 0, 1, 1250), Some(ms(12)));
-        assert_eq!(wires.leave(ms(100), 0, 1), Some(Time(105_000_800)), "a byte takes 800 ns");
-        assert_eq!(Wires::new(1, 3, Span::ZERO).leave(ms(0), 0, 1), Some(Time(2_666_666_667)), "rounded up");
+        assert_eq!(wires.send(ms(100), 0, 1), Some(Time(105_000_800)), "a byte takes 800 ns");
+        assert_eq!(Wires::new(1, 3, Span::ZERO).send(ms(0), 0, 1), Some(Time(2_666_666_667)), "rounded up");
     }
 
     #[test]
     fn all_receivers_share_the_senders_uplink() {
         let mut wires = wires();
-        let broadcast: Vec<_> = (1..4).map(|_| wires.leave(ms(0), 0, 1250).unwrap()).collect();
+        let broadcast: Vec<_> = (1..4).map(|_| wires.send(ms(0), 0, 1250).unwrap()).collect();
         assert_eq!(broadcast, [ms(6), ms(7), ms(8)]);
-        assert_eq!(wires.leave(ms(1), 1, 1250), Some(ms(7)), "another sender has its own");
-        assert_eq!(wires.leave(ms(50), 0, 1250), Some(ms(56)), "an idle wire owes nothing");
+        assert_eq!(wires.send(ms(1), 1, 1250), Some(ms(7)), "another sender has its own uplink");
+        assert_eq!(wires.send(ms(50), 0, 1250), Some(ms(56)), "an idle link has no backlog");
     }
 
     #[test]
@@ -139,7 +139,7 @@ mod tests {
         let mut wires = wires();
         let arrivals: Vec<_> = (0..3).map(|from| wires.forward(ms(6), from, 3, 1250).unwrap()).collect();
         assert_eq!(arrivals, [ms(12), ms(13), ms(14)]);
-        assert_eq!(wires.forward(ms(6), 3, 0, 1250), Some(ms(12)), "up and down do not share");
+        assert_eq!(wires.forward(ms(6), 3, 0, 1250), Some(ms(12)), "uplink and downlink are independent");
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
         let mut wires = wires();
         let mut last = Time::ZERO;
         for bytes in [9000, 1, 500, 20, 1250] {
-            let at_switch = wires.leave(ms(0), 0, bytes).unwrap();
+            let at_switch = wires.send(ms(0), 0, bytes).unwrap();
             let arrived = wires.forward(at_switch, 0, 1, bytes).unwrap();
             assert!(arrived > last);
             last = arrived;
@@ -161,17 +161,17 @@ mod tests {
         assert_eq!(wires.forward(ms(6), 0, 1, 1250), None);
         assert_eq!(wires.forward(ms(6), 1, 0, 1250), Some(ms(12)));
         wires.slow_down(2, 10);
-        assert_eq!(wires.leave(ms(0), 2, 1250), Some(ms(60)));
+        assert_eq!(wires.send(ms(0), 2, 1250), Some(ms(60)));
         assert_eq!(wires.forward(ms(6), 0, 2, 1250), Some(ms(66)));
-        assert_eq!(wires.distance(0, 2), Span::millis(55));
+        assert_eq!(wires.latency(0, 2), Span::millis(55));
     }
 
     #[test]
     fn send_buffer_is_limited_to_one_minute() {
         let mut wires = wires();
         let minute = 75_000_000;
-        assert!(wires.leave(ms(0), 0, minute).is_some() && wires.leave(ms(0), 0, minute).is_some());
-        assert_eq!(wires.leave(ms(0), 0, 1), None);
-        assert!(wires.leave(ms(60_000), 0, 1).is_some());
+        assert!(wires.send(ms(0), 0, minute).is_some() && wires.send(ms(0), 0, minute).is_some());
+        assert_eq!(wires.send(ms(0), 0, 1), None);
+        assert!(wires.send(ms(60_000), 0, 1).is_some());
     }
 }

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// The key that `deaf` connections request repeatedly, without reading the replies.
+/// The key that `deaf` connections (those that never read their replies) request repeatedly.
 pub const LARGE_KEY: &[u8] = b"bench/large";
 /// The size in bytes of the value of [`LARGE_KEY`].
 pub const LARGE_VALUE_SIZE: usize = 512 << 10;
@@ -47,7 +47,7 @@ pub struct ClientCounts {
 }
 
 impl ClientCounts {
-    pub fn all(self) -> usize {
+    pub fn total(self) -> usize {
         self.idle + self.garbage + self.deaf + self.etcd
     }
 }
@@ -63,7 +63,7 @@ pub struct Targets {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct AbuseStats {
     /// Idle connections that were still open at the end.
-    pub idle_held: usize,
+    pub idle_still_open: usize,
     /// The number of times that a connection was closed after sending garbage.
     pub garbage_closed: usize,
     /// The number of times that an etcd connection was closed after sending garbage.
@@ -75,7 +75,7 @@ pub struct AbuseStats {
 /// The open connections, and the thread that sends on the active ones.
 pub struct AbusiveClients {
     idle: Vec<TcpStream>,
-    active: JoinHandle<AbuseStats>,
+    active_thread: JoinHandle<AbuseStats>,
     /// Dropping the sender stops the thread.
     stop: Sender<()>,
 }
@@ -95,17 +95,17 @@ impl AbusiveClients {
         let idle = idle.collect::<io::Result<Vec<_>>>()?;
         let (stop, stopped) = channel();
         let active = move || ActiveClients::new(targets, counts).run(&stopped);
-        let active = std::thread::Builder::new().name("abuse".to_owned()).spawn(active)?;
-        Ok(Self { idle, active, stop })
+        let active_thread = std::thread::Builder::new().name("abuse".to_owned()).spawn(active)?;
+        Ok(Self { idle, active_thread, stop })
     }
 
     /// Closes all connections, and returns how the member treated them.
     pub fn disconnect(self) -> AbuseStats {
         drop(self.stop);
-        let observed = self.active.join().expect("the thread does not panic");
+        let stats = self.active_thread.join().expect("the thread does not panic");
         AbuseStats {
-            idle_held: self.idle.into_iter().filter_map(|mut socket| is_open(&mut socket).then_some(())).count(),
-            ..observed
+            idle_still_open: self.idle.into_iter().filter_map(|mut socket| is_open(&mut socket).then_some(())).count(),
+            ..stats
         }
     }
 }
@@ -116,11 +116,11 @@ struct ActiveClients {
     /// First the `garbage` connections, then the `deaf` ones, then the etcd ones. `None` if not connected.
     sockets: Vec<Option<TcpStream>>,
     counts: ClientCounts,
-    payloads: [Vec<u8>; 4],
+    garbage_payloads: [Vec<u8>; 4],
     read_requests: Vec<u8>,
     /// An etcd range request for the large value.
     range_request: Vec<u8>,
-    observed: AbuseStats,
+    stats: AbuseStats,
 }
 
 impl ActiveClients {
@@ -133,35 +133,38 @@ impl ActiveClients {
         ));
         large.truncate(GARBAGE_SIZE);
         let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec();
-        let payload = encode(&[Operation::get(LARGE_KEY)]).expect("it is short");
+        let payload = encode(&[Operation::get(LARGE_KEY)]).expect("the request is not too large");
         Self {
             targets,
             sockets: (0..counts.garbage + counts.deaf + counts.etcd).map(|_| None).collect(),
             counts,
-            payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], tls],
+            garbage_payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], tls],
             read_requests: frame(&ClientRequest::new(0, Body::Read { mode: ReadMode::Leader, payload }))
                 .repeat(READS_PER_BURST),
             range_request: range_request(),
-            observed: AbuseStats::default(),
+            stats: AbuseStats::default(),
         }
     }
 
     fn run(mut self, stopped: &Receiver<()>) -> AbuseStats {
         for tick in 0.. {
-            (tick % TICKS_PER_TURN..self.sockets.len()).step_by(TICKS_PER_TURN).for_each(|number| self.act(number));
+            (tick % TICKS_PER_TURN..self.sockets.len())
+                .step_by(TICKS_PER_TURN)
+                .for_each(|number| self.run_turn(number));
             if stopped.recv_timeout(TICK) != Err(RecvTimeoutError::Timeout) {
                 break;
             }
         }
-        self.observed
+        self.stats
     }
 
-    fn act(&mut self, number: usize) {
+    fn run_turn(&mut self, number: usize) {
         if let Some(number) = number.checked_sub(self.counts.garbage + self.counts.deaf) {
-            return self.act_as_etcd(number);
+            return self.run_etcd_turn(number);
         }
         let is_deaf = number >= self.counts.garbage;
-        let bytes = if is_deaf { &self.read_requests } else { &self.payloads[number % self.payloads.len()] };
+        let bytes =
+            if is_deaf { &self.read_requests } else { &self.garbage_payloads[number % self.garbage_payloads.len()] };
         let socket = self.sockets[number].take().map_or_else(|| connect(self.targets.client), Ok);
         // A refused connection is tried again at its next turn.
         let Ok(mut socket) = socket else { return };
@@ -171,18 +174,18 @@ impl ActiveClients {
             Ok(_) => !is_deaf && !is_open(&mut socket),
         };
         if is_closed {
-            self.observed.garbage_closed += usize::from(!is_deaf);
+            self.stats.garbage_closed += usize::from(!is_deaf);
         } else {
             self.sockets[number] = Some(socket);
         }
     }
 
     /// Runs one turn of an etcd client: it sends once per connection, and reconnects if the member has closed it.
-    fn act_as_etcd(&mut self, number: usize) {
-        let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.observed;
+    fn run_etcd_turn(&mut self, number: usize) {
+        let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.stats;
         // A client that never reads cannot tell that its connection was closed.
         let (bytes, close_count) = match number % 3 {
-            0 => (&self.payloads[0][..], Some(etcd_garbage_closed)),
+            0 => (&self.garbage_payloads[0][..], Some(etcd_garbage_closed)),
             1 => (&HTTP2_PREFACE[..PARTIAL_PREFACE_LEN], Some(handshakes_closed)),
             _ => (&self.range_request[..], None),
         };
@@ -214,7 +217,7 @@ fn range_request() -> Vec<u8> {
 }
 
 fn frame<M: Framed>(message: &M) -> Vec<u8> {
-    Encoder::default().encode(message).expect("it is within the limits").concat()
+    Encoder::default().encode(message).expect("the request is not too large").concat()
 }
 
 /// Connects with a linger time of zero, so that a closed connection frees its port at once. Otherwise each port stays

@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// The number of file descriptors that this process needs besides those of the abusive connections.
-const OTHER_FILES: usize = 256;
+const EXTRA_FILE_DESCRIPTORS: usize = 256;
 /// Timeout for a status request to a member.
 const STATUS_TIMEOUT: Span = Span::millis(500);
 /// Timeout for a new cluster to elect its first leader.
@@ -47,7 +47,7 @@ const UNREAD_REPLY_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
 const WARM_UP: Span = Span::millis(500);
 
 #[derive(Args, Clone, Debug)]
-pub struct BenchAbuse {
+pub struct AbuseOptions {
     /// Number of connections that send one request and then stay silent
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
@@ -84,7 +84,7 @@ pub struct BenchAbuse {
 }
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if a limit was exceeded.
-pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> {
+pub fn abuse(global: &Global, bench: &AbuseOptions) -> Result<Exit, CommandError> {
     let is_local = local::is_needed(global);
     let counts = ClientCounts {
         idle: bench.idle as usize,
@@ -92,12 +92,12 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
         deaf: bench.deaf as usize,
         etcd: if is_local { bench.etcd as usize } else { 0 },
     };
-    let needed = (counts.all() + OTHER_FILES) as u64;
+    let needed = (counts.total() + EXTRA_FILE_DESCRIPTORS) as u64;
     if let Some(limit) = raise_file_limit(needed).filter(|limit| *limit < needed) {
         let message = format!(
             "{} connections need {needed} open files, but the system allows {limit}: use fewer connections, or raise \
              the hard limit (ulimit -Hn)",
-            counts.all()
+            counts.total()
         );
         return Err(CommandError::new(Exit::Usage, message));
     }
@@ -107,7 +107,7 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
         return run_on_cluster(global, bench, counts, &endpoints, &[], || Ok(()));
     }
     let directory = TempDir::create(&bench.data)?;
-    let addresses = Addresses::free(bench.nodes)?;
+    let addresses = Addresses::with_free_ports(bench.nodes)?;
     let mut cluster = local::start(&addresses, Persistence::default(), &directory)?;
     let etcd: Vec<String> = addresses.iter().map(|member| member.etcd.to_string()).collect();
     run_on_cluster(global, bench, counts, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
@@ -117,7 +117,7 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
 /// empty. `check` fails if a member of a temporary cluster has exited.
 fn run_on_cluster(
     global: &Global,
-    bench: &BenchAbuse,
+    bench: &AbuseOptions,
     counts: ClientCounts,
     endpoints: &[String],
     etcd: &[String],
@@ -132,19 +132,19 @@ fn run_on_cluster(
     let servers = Servers::find(endpoints);
     let plan = plan(&global, bench);
     let mut baseline = None;
-    let (mut turns, mut observed) = (Vec::new(), Vec::new());
+    let (mut turns, mut stats) = (Vec::new(), Vec::new());
     for _ in 0..bench.turns {
         let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
         baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
         let abusive = AbusiveClients::connect(targets, counts)
             .map_err(|error| CommandError::system("connect the abusive clients", error))?;
         let with = load::run(&plan, &servers, None, &mut |_, _| {});
-        observed.push(abusive.disconnect());
+        stats.push(abusive.disconnect());
         check()?;
         turns.push((without, with?));
     }
-    let growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
-    let report = AbuseReport { counts, turns, observed, growth, at_most: bench.at_most };
+    let memory_growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
+    let report = AbuseReport { counts, turns, stats, memory_growth, p99_ratio_max: bench.at_most };
     report.print(&global)?;
     match report.violations() {
         violations if violations.is_empty() => Ok(Exit::Ok),
@@ -154,7 +154,8 @@ fn run_on_cluster(
 
 /// Waits for a leader and writes the large value that `deaf` connections request.
 fn write_large_value(global: &Global) -> Result<(), CommandError> {
-    let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("it is within the limits");
+    let put =
+        encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("the request is not too large");
     let mut connection =
         Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
     connection.ask(Access::Write, put)?;
@@ -172,11 +173,11 @@ fn leader(endpoints: &[String]) -> Result<SocketAddr, CommandError> {
     };
     let leader = addresses.into_iter().find(is_leader);
     leader.ok_or_else(|| {
-        CommandError::new(Exit::Unreachable, "no endpoint belongs to the leader; name the endpoints of all members")
+        CommandError::new(Exit::Unreachable, "no endpoint belongs to the leader; pass the endpoints of all members")
     })
 }
 
-fn plan(global: &Global, bench: &BenchAbuse) -> Plan {
+fn plan(global: &Global, bench: &AbuseOptions) -> Plan {
     let length = Length::Time(Span::secs(u64::from(bench.seconds)));
     Plan {
         clients: 256,
@@ -195,10 +196,10 @@ struct AbuseReport {
     counts: ClientCounts,
     /// The measurements without and with the abusive clients.
     turns: Vec<(Measurement, Measurement)>,
-    observed: Vec<AbuseStats>,
+    stats: Vec<AbuseStats>,
     /// The memory growth of each member in bytes, in ascending order.
-    growth: Vec<u64>,
-    at_most: f64,
+    memory_growth: Vec<u64>,
+    p99_ratio_max: f64,
 }
 
 impl AbuseReport {
@@ -212,8 +213,8 @@ impl AbuseReport {
 
     /// The memory growth in bytes that the abusive clients caused, if known. The other load makes all members grow
     /// alike, so with several members the smallest growth is subtracted.
-    fn memory(&self) -> Option<u64> {
-        match &self.growth[..] {
+    fn abuse_memory_bytes(&self) -> Option<u64> {
+        match &self.memory_growth[..] {
             [] => None,
             [only] => Some(*only),
             [lowest, .., highest] => Some(highest - lowest),
@@ -223,29 +224,29 @@ impl AbuseReport {
     fn memory_limit(&self) -> u64 {
         let ClientCounts { idle, garbage, deaf, etcd } = self.counts;
         let etcd_bytes = etcd * ETCD_CONNECTION_BYTES + etcd.div_ceil(3) * UNREAD_REPLY_BYTES;
-        (ClientLimits::default().cost(idle, garbage, deaf) + etcd_bytes) as u64
+        (ClientLimits::default().memory_bound(idle, garbage, deaf) + etcd_bytes) as u64
     }
 
-    fn observed(&self) -> AbuseStats {
+    fn combined_stats(&self) -> AbuseStats {
         AbuseStats {
-            idle_held: self.observed.iter().map(|observed| observed.idle_held).min().unwrap_or(0),
-            garbage_closed: self.observed.iter().map(|observed| observed.garbage_closed).sum(),
-            etcd_garbage_closed: self.observed.iter().map(|observed| observed.etcd_garbage_closed).sum(),
-            handshakes_closed: self.observed.iter().map(|observed| observed.handshakes_closed).sum(),
+            idle_still_open: self.stats.iter().map(|stats| stats.idle_still_open).min().unwrap_or(0),
+            garbage_closed: self.stats.iter().map(|stats| stats.garbage_closed).sum(),
+            etcd_garbage_closed: self.stats.iter().map(|stats| stats.etcd_garbage_closed).sum(),
+            handshakes_closed: self.stats.iter().map(|stats| stats.handshakes_closed).sum(),
         }
     }
 
     /// A sentence for each exceeded limit.
     fn violations(&self) -> Vec<String> {
-        let (counts, observed) = (self.counts, self.observed());
+        let (counts, stats) = (self.counts, self.combined_stats());
         let failed: u64 = self.turns.iter().map(|(_, with)| with.not_done.count + with.unknown.count).sum();
         let rules = [
-            (self.p99_ratio() <= self.at_most, "abusive clients slow down other clients too much"),
+            (self.p99_ratio() <= self.p99_ratio_max, "abusive clients slow down other clients too much"),
             (failed == 0, "requests of other clients failed"),
-            (observed.idle_held == counts.idle, "idle connections were closed"),
-            (counts.garbage == 0 || observed.garbage_closed > 0, "no connection was closed for sending garbage"),
-            (counts.etcd == 0 || observed.etcd_garbage_closed > 0, "no client of etcd was closed for sending garbage"),
-            (self.memory().is_none_or(|bytes| bytes <= self.memory_limit()), "a member used too much memory"),
+            (stats.idle_still_open == counts.idle, "idle connections were closed"),
+            (counts.garbage == 0 || stats.garbage_closed > 0, "no connection was closed for sending garbage"),
+            (counts.etcd == 0 || stats.etcd_garbage_closed > 0, "no etcd connection was closed for sending garbage"),
+            (self.abuse_memory_bytes().is_none_or(|used| used <= self.memory_limit()), "a member used too much memory"),
         ];
         rules.into_iter().filter(|(holds, _)| !holds).map(|(_, violation)| violation.to_owned()).collect()
     }
@@ -259,17 +260,18 @@ impl AbuseReport {
             .iter()
             .flat_map(|(without, with)| [("without", &without.puts), ("with abusive clients", &with.puts)]);
         let mut text = times_table(&rows.collect::<Vec<_>>());
-        let AbuseStats { idle_held, garbage_closed, etcd_garbage_closed, handshakes_closed } = self.observed();
+        let AbuseStats { idle_still_open, garbage_closed, etcd_garbage_closed, handshakes_closed } =
+            self.combined_stats();
         let mib = |bytes: u64| bytes >> 20;
-        let memory = self.memory().map_or("not known".to_owned(), |bytes| format!("{} MiB", mib(bytes)));
+        let memory = self.abuse_memory_bytes().map_or("not known".to_owned(), |bytes| format!("{} MiB", mib(bytes)));
         text.push_str(&format!(
             "p99 with abusive clients: {:.2} times as long (limit: {} times)\n\
-             idle connections still open: {idle_held} of {}\n\
+             idle connections still open: {idle_still_open} of {}\n\
              connections closed for sending garbage: {garbage_closed}, and {etcd_garbage_closed} of clients of etcd\n\
              connections closed because their handshake did not end: {handshakes_closed}\n\
              memory used by abusive clients: {memory} (limit: {} MiB)\n",
             self.p99_ratio(),
-            self.at_most,
+            self.p99_ratio_max,
             self.counts.idle,
             mib(self.memory_limit()),
         ));
@@ -281,16 +283,16 @@ impl AbuseReport {
             let [without, with] = [without, with].map(|measured| times_json("put", &measured.puts));
             json!({"without": without, "with": with})
         };
-        let observed = self.observed();
+        let stats = self.combined_stats();
         json!({
             "turns": self.turns.iter().map(turn).collect::<Vec<_>>(),
             "p99_times": self.p99_ratio(),
-            "p99_times_at_most": self.at_most,
-            "idle_held": observed.idle_held,
-            "garbage_closed": observed.garbage_closed,
-            "etcd_garbage_closed": observed.etcd_garbage_closed,
-            "handshakes_closed": observed.handshakes_closed,
-            "memory_bytes": self.memory(),
+            "p99_times_at_most": self.p99_ratio_max,
+            "idle_held": stats.idle_still_open,
+            "garbage_closed": stats.garbage_closed,
+            "etcd_garbage_closed": stats.etcd_garbage_closed,
+            "handshakes_closed": stats.handshakes_closed,
+            "memory_bytes": self.abuse_memory_bytes(),
             "memory_bytes_at_most": self.memory_limit(),
             "violations": self.violations(),
         })

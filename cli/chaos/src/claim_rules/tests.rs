@@ -18,9 +18,9 @@ fn delete(revision: u64, key: &str) -> Change {
     Change { revision: Revision(revision), key: key.into(), value: None }
 }
 
-fn seen(changes: Vec<Change>) -> WatchedChanges {
-    let arrived = changes.iter().map(|change| at(change.revision.0 * 100)).collect();
-    WatchedChanges { changes, arrived }
+fn watched(changes: Vec<Change>) -> WatchedChanges {
+    let arrival_times = changes.iter().map(|change| at(change.revision.0 * 100)).collect();
+    WatchedChanges { changes, arrival_times }
 }
 
 fn clock_fault(from: u64, until: u64) -> FaultWindow {
@@ -49,7 +49,7 @@ fn write_with_stale_fencing_token_is_detected() {
 fn overlapping_holders_are_detected_unless_a_clock_jumped() {
     let hold = |token, from, until| LockHold { token: Revision(token), from: at(from), until: at(until) };
     let check = |lock_holds: &[LockHold], faults: &[FaultWindow]| {
-        ClaimRecords { lock_holds: lock_holds.to_vec(), ..ClaimRecords::default() }
+        LockAndLeaseRecords { lock_holds: lock_holds.to_vec(), ..LockAndLeaseRecords::default() }
             .check(&WatchedChanges::default(), faults)
     };
     assert_eq!(check(&[hold(7, 30, 40), hold(5, 10, 30)], &[]), Ok(()));
@@ -63,29 +63,29 @@ fn overlapping_holders_are_detected_unless_a_clock_jumped() {
 
 #[test]
 fn early_late_partial_or_missing_lease_expiry_is_detected() {
-    let lease = |sent, last, revoked: Option<u64>| LeaseUse {
+    let lease = |refresh_sent_at, refresh_answered_at, revoked_at: Option<u64>| LeaseUse {
         keys: vec![b"lease/a".to_vec(), b"lease/b".to_vec()],
         ttl: Span::millis(1000),
-        sent: at(sent),
-        last: Some(at(last)),
-        revoked: revoked.map(at),
-        found_expired: None,
+        refresh_sent_at: at(refresh_sent_at),
+        refresh_answered_at: Some(at(refresh_answered_at)),
+        revoked_at: revoked_at.map(at),
+        found_expired_at: None,
     };
     let check = |lease: LeaseUse, deleted_at: [u64; 2], faults: &[FaultWindow]| {
-        let seen = seen(vec![delete(deleted_at[0], "lease/a"), delete(deleted_at[1], "lease/b")]);
-        ClaimRecords { leases: vec![lease], ..ClaimRecords::default() }.check(&seen, faults)
+        let watched = watched(vec![delete(deleted_at[0], "lease/a"), delete(deleted_at[1], "lease/b")]);
+        LockAndLeaseRecords { leases: vec![lease], ..LockAndLeaseRecords::default() }.check(&watched, faults)
     };
     // Revision 50 arrives after 5 seconds.
     assert_eq!(check(lease(4000, 4010, None), [50, 50], &[]), Ok(()));
     assert!(check(lease(4020, 4030, None), [50, 50], &[]).unwrap_err().contains("10ms too early"));
-    assert!(check(LeaseUse { found_expired: Some(at(4500)), ..lease(4000, 4010, None) }, [50, 50], &[]).is_err());
+    assert!(check(LeaseUse { found_expired_at: Some(at(4500)), ..lease(4000, 4010, None) }, [50, 50], &[]).is_err());
     assert_eq!(check(lease(4020, 4030, Some(4500)), [50, 50], &[]), Ok(()));
     assert_eq!(check(lease(4020, 4030, None), [50, 50], &[clock_fault(4500, 4600)]), Ok(()));
     assert!(check(lease(4000, 4010, None), [50, 51], &[]).unwrap_err().contains("different revisions"));
     assert!(check(lease(4000, 4010, None), [200, 200], &[]).unwrap_err().contains("4990ms too late"));
     let outage = FaultWindow { from: at(4100), until: at(9100), is_clock_fault: false };
     assert_eq!(check(lease(4000, 4010, None), [200, 200], &[outage]), Ok(()));
-    assert_eq!(check(LeaseUse { last: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
-    let never_ended = ClaimRecords { leases: vec![lease(4000, 4010, None)], ..ClaimRecords::default() };
+    assert_eq!(check(LeaseUse { refresh_answered_at: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
+    let never_ended = LockAndLeaseRecords { leases: vec![lease(4000, 4010, None)], ..LockAndLeaseRecords::default() };
     assert!(never_ended.check(&WatchedChanges::default(), &[]).unwrap_err().contains("never ended"));
 }

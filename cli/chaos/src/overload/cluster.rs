@@ -46,7 +46,7 @@ impl ThrottledCluster {
 
     /// Fails if the writes so far have bypassed the slow disks.
     pub fn check_limit(&self) -> Result<(), CommandError> {
-        if self.disks.as_ref().map(SlowDisks::throttled).transpose()? == Some(0) {
+        if self.disks.as_ref().map(SlowDisks::throttled_bytes).transpose()? == Some(0) {
             let message = "no write was slowed down: a slow disk needs a dynamically linked build of ios, and a \
                            directory (--data) from which libraries may be loaded";
             return Err(CommandError::new(Exit::Error, message));
@@ -60,7 +60,7 @@ impl ThrottledCluster {
     }
 
     /// The highest round that a member has promised. Each election raises it.
-    pub fn round(&self) -> u64 {
+    pub fn highest_round(&self) -> u64 {
         let statuses = self.members.ids().filter_map(|id| self.members.get(id).status());
         statuses.map(|status| status.view.round).max().unwrap_or(0)
     }

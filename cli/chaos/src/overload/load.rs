@@ -12,7 +12,7 @@ use iosdb_core::{
 use iosdb_store::{Operation, encode};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const PREFIX: &str = "bench/";
+pub const KEY_PREFIX: &str = "bench/";
 /// The number of sessions. It is high enough that excess load reaches the cluster instead of queueing in the clients.
 const SESSIONS: usize = 64;
 const CONNECTIONS: usize = 8;
@@ -44,21 +44,21 @@ pub struct Writers {
     driver: Driver,
     value: Vec<u8>,
     /// The number of the next write.
-    next: u64,
+    next_number: u64,
     outcomes: Outcomes,
 }
 
 impl Writers {
     pub fn new(endpoints: &[String], client: ClientOptions, value_size: usize) -> Result<Self, CommandError> {
         let options = DriverOptions { sessions: SESSIONS, connections: CONNECTIONS, client };
-        let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
-        Ok(Self { driver, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
+        let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("create a client", error))?;
+        Ok(Self { driver, value: vec![b'x'; value_size], next_number: 0, outcomes: Outcomes::default() })
     }
 
     /// Measures the capacity in writes per second, with a closed loop.
-    pub fn capacity(&mut self, window: Span) -> Result<f64, CommandError> {
-        let free = [self.driver.now(); CAPACITY_CLIENTS].into();
-        let schedule = Schedule::Closed { free, interval: Span::ZERO };
+    pub fn measure_capacity(&mut self, window: Span) -> Result<f64, CommandError> {
+        let idle_clients = [self.driver.now(); CAPACITY_CLIENTS].into();
+        let schedule = Schedule::Closed { idle_clients, interval: Span::ZERO };
         match self.run(schedule, CAPACITY_WARM_UP, window, CAPACITY_TIMEOUT)? {
             measured if measured.done_in_window > 0 => Ok(measured.per_second()),
             _ => Err(CommandError::new(Exit::Error, "no write succeeded: raise --mbits, or lower --value-size")),
@@ -67,8 +67,8 @@ impl Writers {
 
     /// Offers `rate` writes per second, regardless of their outcomes. Queues may grow until the first timeouts, so the
     /// measurement begins only after one `timeout`.
-    pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
-        let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, free: u32::MAX };
+    pub fn offer_load(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
+        let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, idle_clients: u32::MAX };
         self.run(schedule, timeout, window, timeout)
     }
 
@@ -93,15 +93,16 @@ impl Writers {
         while next_due(&schedule).is_some() || !pending.is_empty() {
             let now = self.driver.now();
             while let Some(due) = next_due(&schedule).filter(|due| *due <= now) {
-                schedule.begin();
-                let put = encode(&[Operation::put(&key(self.next), &self.value)]).expect("it is within the limits");
-                pending.insert(self.driver.submit(ExecutionMode::Write, put, due + timeout), (self.next, due));
-                self.next += 1;
+                schedule.record_send();
+                let put = encode(&[Operation::put(&key(self.next_number), &self.value)])
+                    .expect("the request is not too large");
+                pending.insert(self.driver.submit(ExecutionMode::Write, put, due + timeout), (self.next_number, due));
+                self.next_number += 1;
             }
             self.driver.turn(next_due(&schedule)).map_err(|error| CommandError::system("wait for answers", error))?;
             for completion in self.driver.completions() {
                 let (number, due) = pending.remove(&completion.operation).expect("each write ends once");
-                schedule.end(completion.at);
+                schedule.record_completion(completion.at);
                 self.outcomes.add(number, &completion);
                 let is_done = matches!(completion.outcome, Outcome::Done { .. });
                 measured.done_in_window += u64::from(is_done && window.contains(&completion.at));
@@ -119,7 +120,9 @@ impl Outcomes {
         match completion.outcome {
             Outcome::Done { .. } => self.done.push(number),
             Outcome::NotDone { .. } => self.not_done.push(number),
-            Outcome::Unknown { why: WhyUnknown::Refused(_) } if completion.tries == 1 => self.refused_but_unknown += 1,
+            Outcome::Unknown { why: WhyUnknown::Refused(_) } if completion.attempts == 1 => {
+                self.refused_but_unknown += 1
+            }
             Outcome::Unknown { .. } => {}
         }
     }
@@ -136,7 +139,7 @@ impl Outcomes {
 }
 
 fn key(number: u64) -> Vec<u8> {
-    format!("{PREFIX}{number}").into_bytes()
+    format!("{KEY_PREFIX}{number}").into_bytes()
 }
 
 #[cfg(test)]

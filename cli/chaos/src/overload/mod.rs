@@ -23,7 +23,7 @@ use iosdb_client::{Store, StoreError};
 use iosdb_core::{LeaseId, Span};
 use iosdb_net::clock::Clock;
 use load::Writers;
-use report::{Refreshes, Report, Step};
+use report::{RefreshStats, Report, Step};
 use std::{
     fs,
     path::PathBuf,
@@ -32,15 +32,15 @@ use std::{
 };
 
 /// The offered load of each step, as a multiple of the capacity.
-const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
+const LOAD_FACTORS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for an answer while there is no bottleneck: at the start of the cluster, and after the last step.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
-pub struct BenchOverload {
-    /// The resource that is limited
+pub struct OverloadOptions {
+    /// The resource to throttle
     #[arg(long, value_name = "KIND", default_value = "link")]
     pub bottleneck: Bottleneck,
     /// Throughput of the bottleneck in Mbit/s
@@ -70,7 +70,7 @@ pub enum Bottleneck {
 }
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if the cluster did not withstand the load.
-pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, CommandError> {
+pub fn overload(global: &Global, bench: &OverloadOptions) -> Result<Exit, CommandError> {
     if !global.endpoints.is_empty() || global.config.is_some() {
         let message = "this benchmark starts a cluster of its own: leave out --endpoints and --config";
         return Err(CommandError::new(Exit::Usage, message));
@@ -89,51 +89,52 @@ pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, CommandE
     }
 }
 
-fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluster) -> Result<Report, CommandError> {
+fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledCluster) -> Result<Report, CommandError> {
     let endpoints = cluster.endpoints();
-    let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("make a client", error));
+    let store =
+        |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("create a client", error));
     let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);
     reader.put(b"begin", b"").map_err(no_answer_error)?;
     let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
     let window = Span::secs(bench.seconds.into());
     cluster.limit(Some(bench.mbits * 1_000_000 / 8))?;
-    let capacity = writers.capacity(window)?;
+    let capacity = writers.measure_capacity(window)?;
     cluster.check_limit()?;
     let lease = refresher.grant(LEASE_TTL).map_err(no_answer_error)?;
     let mut steps = Vec::new();
-    for load in LOADS {
-        let offered = (load * capacity).ceil() as u64;
-        notice(format_args!("{load} times the capacity: {offered} writes per second"));
-        let round_before = cluster.round();
+    for load in LOAD_FACTORS {
+        let offered_per_second = (load * capacity).ceil() as u64;
+        notice(format_args!("{load} times the capacity: {offered_per_second} writes per second"));
+        let round_before = cluster.highest_round();
         let (stop, stopped) = channel();
         let (written, refreshes) = std::thread::scope(|scope| {
             let refresher = &refresher;
             let refreshing = scope.spawn(move || refresh(refresher, lease, &stopped));
-            let written = writers.offer(offered, window, global.timeout);
+            let written = writers.offer_load(offered_per_second, window, global.timeout);
             drop(stop);
             (written, refreshing.join().expect("refreshing does not panic"))
         });
         cluster.check()?;
         // A leader that has stepped down counts as an election, even if no candidate has begun a round yet.
-        let elections = cluster.round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
-        steps.push(Step { load, offered, writes: written?, refreshes, elections });
+        let elections = cluster.highest_round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
+        steps.push(Step { load, offered_per_second, writes: written?, refreshes, elections });
     }
     cluster.limit(None)?;
     // Writes that are still queued take effect before this put.
     reader.put(b"end", b"").map_err(no_answer_error)?;
-    let audit = writers.audit(&reader.range(load::PREFIX).keys().map_err(no_answer_error)?);
+    let audit = writers.audit(&reader.range(load::KEY_PREFIX).keys().map_err(no_answer_error)?);
     let resource = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };
     let setup = format!("{resource} of {} Mbit/s, values of {} bytes", bench.mbits, bench.value_size);
     Ok(Report { setup: format!("{setup}, timeout {}", global.timeout), capacity, steps, audit })
 }
 
 /// Refreshes the lease until the sender of `stopped` is dropped.
-fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> Refreshes {
-    let (mut refreshes, mut clock) = (Refreshes::default(), Clock::default());
+fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> RefreshStats {
+    let (mut refreshes, mut clock) = (RefreshStats::default(), Clock::default());
     while stopped.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let started_at = clock.now();
         refreshes.failed += u64::from(!matches!(store.refresh(lease), Ok(true)));
-        refreshes.slowest = refreshes.slowest.max(clock.now().since(started_at));
+        refreshes.latency_max = refreshes.latency_max.max(clock.now().since(started_at));
     }
     refreshes
 }

@@ -22,7 +22,7 @@ pub fn draw(report: &Report) -> Result<String, Box<dyn Error>> {
     let times = [
         line("writes, median", &|step| step.latency(0.5).map(ms)),
         line("writes, 99th percentile", &|step| step.latency(0.99).map(ms)),
-        line("slowest refresh of a lease", &|step| Some(ms(step.refreshes.slowest))),
+        line("slowest refresh of a lease", &|step| Some(ms(step.refreshes.latency_max))),
     ];
     let mut svg = String::new();
     {

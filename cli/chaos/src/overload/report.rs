@@ -11,14 +11,14 @@ use iosdb_core::Span;
 use serde_json::{Value, json};
 
 /// The minimum goodput at the highest load, as a fraction of the best step's goodput.
-const GOODPUT_MIN: f64 = 0.8;
-const REFRESH_MAX: Span = Span::secs(1);
+const GOODPUT_SHARE_MIN: f64 = 0.8;
+const REFRESH_LATENCY_MAX: Span = Span::secs(1);
 /// The maximum share of a step's writes with an unknown outcome. Excess writes must be refused, not left to time out.
-const UNKNOWN_MAX: f64 = 0.05;
+const UNKNOWN_SHARE_MAX: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Refreshes {
-    pub slowest: Span,
+pub struct RefreshStats {
+    pub latency_max: Span,
     /// Refreshes that got no answer, or found that the lease had ended.
     pub failed: u64,
 }
@@ -27,9 +27,9 @@ pub struct Step {
     /// The offered load, as a multiple of the capacity.
     pub load: f64,
     /// The offered load in writes per second.
-    pub offered: u64,
+    pub offered_per_second: u64,
     pub writes: Measurement,
-    pub refreshes: Refreshes,
+    pub refreshes: RefreshStats,
     pub elections: u64,
 }
 
@@ -43,13 +43,13 @@ impl Step {
         let latency = |quantile| self.latency(quantile).map_or("-".to_owned(), format_span);
         vec![
             format!("{}x", self.load),
-            self.offered.to_string(),
+            self.offered_per_second.to_string(),
             format!("{:.1}", self.writes.per_second()),
             latency(0.5),
             latency(0.99),
             self.writes.not_done.count.to_string(),
             self.writes.unknown.count.to_string(),
-            format_span(self.refreshes.slowest),
+            format_span(self.refreshes.latency_max),
             self.elections.to_string(),
         ]
     }
@@ -57,15 +57,15 @@ impl Step {
     fn json(&self) -> Value {
         json!({
             "load": self.load,
-            "offered_per_second": self.offered,
+            "offered_per_second": self.offered_per_second,
             "goodput_per_second": self.writes.per_second(),
             "window_ns": self.writes.window.0,
             "latency": times_json("put", &self.writes.puts),
             "not_done": self.writes.not_done.count,
-            "not_done_last": self.writes.not_done.last,
+            "not_done_last": self.writes.not_done.last_reason,
             "unknown": self.writes.unknown.count,
-            "unknown_last": self.writes.unknown.last,
-            "slowest_refresh_ns": self.refreshes.slowest.0,
+            "unknown_last": self.writes.unknown.last_reason,
+            "slowest_refresh_ns": self.refreshes.latency_max.0,
             "failed_refreshes": self.refreshes.failed,
             "elections": self.elections,
         })
@@ -93,10 +93,13 @@ impl Report {
     pub fn violations(&self) -> Vec<&'static str> {
         let all = |holds: fn(&Step) -> bool| self.steps.iter().all(holds);
         let has_few_unknown =
-            |step: &Step| step.writes.unknown.count as f64 <= UNKNOWN_MAX * step.writes.finished() as f64;
+            |step: &Step| step.writes.unknown.count as f64 <= UNKNOWN_SHARE_MAX * step.writes.finished() as f64;
         let rules = [
-            (self.goodput_share() >= GOODPUT_MIN, "goodput fell at the highest load"),
-            (all(|step| step.refreshes.slowest < REFRESH_MAX), "a refresh of the lease took a second or more"),
+            (self.goodput_share() >= GOODPUT_SHARE_MIN, "goodput fell at the highest load"),
+            (
+                all(|step| step.refreshes.latency_max < REFRESH_LATENCY_MAX),
+                "a refresh of the lease took a second or more",
+            ),
             (all(|step| step.refreshes.failed == 0), "a refresh of the lease failed"),
             (all(|step| step.elections == 0), "the load caused an election"),
             (all(has_few_unknown), "too many writes have an unknown outcome"),
@@ -121,7 +124,7 @@ impl Report {
             self.capacity,
             columns(&heading, &self.steps.iter().map(Step::row).collect::<Vec<_>>()),
             100.0 * self.goodput_share(),
-            100.0 * GOODPUT_MIN,
+            100.0 * GOODPUT_SHARE_MIN,
             self.audit.not_done_but_written,
             self.audit.done_but_missing,
         );
@@ -149,7 +152,7 @@ mod tests {
     fn violations(corrupt: fn(&mut Step, &mut Audit)) -> String {
         let step = |load, done_in_window| {
             let writes = Measurement { done_in_window, ..Measurement::new(0) };
-            Step { load, offered: 1, writes, refreshes: Refreshes::default(), elections: 0 }
+            Step { load, offered_per_second: 1, writes, refreshes: RefreshStats::default(), elections: 0 }
         };
         let (mut last, mut audit) = (step(10.0, 80), Audit::default());
         corrupt(&mut last, &mut audit);
@@ -161,7 +164,7 @@ mod tests {
     fn each_broken_rule_is_reported() {
         assert_eq!(violations(|_, _| {}), "");
         assert!(violations(|step, _| step.writes.done_in_window = 79).starts_with("goodput fell"));
-        assert!(violations(|step, _| step.refreshes.slowest = Span::secs(1)).ends_with("a second or more"));
+        assert!(violations(|step, _| step.refreshes.latency_max = Span::secs(1)).ends_with("a second or more"));
         assert!(violations(|step, _| step.refreshes.failed = 1).ends_with("lease failed"));
         assert!(violations(|step, _| step.elections = 1).ends_with("an election"));
         assert!(violations(|step, _| step.writes.unknown.count = 1).ends_with("unknown outcome"));

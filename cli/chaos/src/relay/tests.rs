@@ -55,10 +55,13 @@ impl RelayedPair {
 fn bytes_and_closes_pass_both_ways() {
     let pair = RelayedPair::new();
     pair.transfer(1, b"up");
-    pair.transfer(0, &vec![7; 3 * CHUNK + 5]);
+    pair.transfer(0, &vec![7; 3 * CHUNK_SIZE + 5]);
     pair.ends[0].shutdown(Shutdown::Both).unwrap();
     assert!(matches!((&pair.ends[1]).read(&mut [0; 16]), Ok(0) | Err(_)));
-    assert_eq!(pair.relay.stats(), LinkStats { delayed: pair.relay.stats().delayed, ..LinkStats::default() });
+    assert_eq!(
+        pair.relay.stats(),
+        LinkStats { delayed_chunks: pair.relay.stats().delayed_chunks, ..LinkStats::default() }
+    );
 }
 
 #[test]
@@ -74,10 +77,10 @@ fn a_delay_affects_one_direction_and_keeps_order() {
     let mut arrived = vec![0; sent.len()];
     (&pair.ends[1]).read_exact(&mut arrived).unwrap();
     assert_eq!(arrived, sent);
-    let delayed = pair.relay.stats().delayed;
-    assert!(delayed > 0);
+    let delayed_chunks = pair.relay.stats().delayed_chunks;
+    assert!(delayed_chunks > 0);
     pair.transfer(0, b"back");
-    assert_eq!(pair.relay.stats().delayed, delayed, "the other direction is not delayed");
+    assert_eq!(pair.relay.stats().delayed_chunks, delayed_chunks, "the other direction is not delayed");
 }
 
 #[test]
@@ -93,11 +96,11 @@ fn throttled_link_applies_backpressure() {
     let pair = RelayedPair::new();
     pair.relay.limit(Some(100_000));
     let mut sender = &pair.ends[0];
-    rustix::net::sockopt::set_socket_send_buffer_size(sender, CHUNK).unwrap();
+    rustix::net::sockopt::set_socket_send_buffer_size(sender, CHUNK_SIZE).unwrap();
     sender.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
     let bytes_accepted = sender.write(&vec![0; 4 << 20]).unwrap();
-    assert!(bytes_accepted < 8 * RECEIVE_BUFFER, "{bytes_accepted} bytes");
-    assert!(pair.relay.stats().throttled > 0);
+    assert!(bytes_accepted < 8 * RECEIVE_BUFFER_SIZE, "{bytes_accepted} bytes");
+    assert!(pair.relay.stats().throttled_bytes > 0);
 }
 
 #[test]
@@ -107,7 +110,7 @@ fn held_bytes_arrive_after_healing() {
     (&pair.ends[0]).write_all(b"later").unwrap();
     assert!(pair.is_silent(0));
     pair.transfer(0, b"meanwhile");
-    assert_eq!(pair.relay.stats().held, 5);
+    assert_eq!(pair.relay.stats().held_bytes, 5);
     pair.relay.heal();
     let mut arrived = [0; 5];
     (&pair.ends[1]).read_exact(&mut arrived).unwrap();
@@ -121,7 +124,7 @@ fn a_connection_closes_after_losing_bytes() {
     (&pair.ends[0]).write_all(b"gone").unwrap();
     assert!(pair.is_silent(0));
     pair.transfer(0, b"the other way");
-    assert_eq!(pair.relay.stats().lost, 4);
+    assert_eq!(pair.relay.stats().dropped_bytes, 4);
     pair.relay.heal();
     (&pair.ends[0]).write_all(b"after").unwrap();
     assert!(matches!((&pair.ends[1]).read(&mut [0; 16]), Ok(0) | Err(_)), "a connection that lost bytes is closed");
@@ -135,7 +138,7 @@ fn a_reset_closes_held_connections_but_not_later_ones() {
     assert!(pair.is_silent(0));
     pair.relay.reset(0, 1);
     assert!(pair.ends.iter().all(|mut end| matches!(end.read(&mut [0; 16]), Ok(0) | Err(_))));
-    assert_eq!(pair.relay.resets(), 1);
+    assert_eq!(pair.relay.reset_count(), 1);
     pair.relay.heal();
     let RelayedPair { relay, listener, .. } = pair;
     let ends = RelayedPair::connect(&relay, &listener);

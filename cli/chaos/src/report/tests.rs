@@ -5,34 +5,39 @@ use expect_test::expect;
 use iosdb_checker::history::{Answer, Outcome, Verb};
 
 fn report() -> Report {
-    let round = |fault, began, outcome| FaultRecord { fault, began: Time(began), recovered: Time(began + 5), outcome };
+    let injection = |fault, began_at, outcome| FaultRecord {
+        fault,
+        began_at: Time(began_at),
+        recovered_at: Time(began_at + 5),
+        outcome,
+    };
     Report {
         seed: 7,
         nodes: 3,
-        lasted: Span::secs(61),
-        faults: vec![Fault::Kill, Fault::Slow, Fault::ClockJump, Fault::Flip],
-        rounds: vec![
-            round(Fault::Kill, 10, FaultOutcome::TookEffect("n0 was away".to_owned())),
-            round(Fault::Slow, 20, FaultOutcome::NoEffect("nothing was sent".to_owned())),
-            round(Fault::ClockJump, 30, FaultOutcome::Skipped("there is no library".to_owned())),
+        duration: Span::secs(61),
+        faults: vec![Fault::Kill, Fault::SlowNetwork, Fault::ClockJump, Fault::BitFlip],
+        injections: vec![
+            injection(Fault::Kill, 10, FaultOutcome::TookEffect("n0 was down".to_owned())),
+            injection(Fault::SlowNetwork, 20, FaultOutcome::NoEffect("nothing was sent".to_owned())),
+            injection(Fault::ClockJump, 30, FaultOutcome::Skipped("there is no library".to_owned())),
         ],
-        counts: Counts { done: 900, not_done: 2, unknown: 3 },
+        counts: OutcomeCounts { done: 900, not_done: 2, unknown: 3 },
         longest_gap: (Span::millis(1234), Time(17)),
         longest_recovery: Span::millis(456),
-        kept: 45,
-        watched: 900,
-        claimed: ClaimCounts { lock_holds: 80, refused_writes: 70, leases: 60 },
+        write_once_keys: 45,
+        watched_changes: 900,
+        locks_and_leases: LockAndLeaseCounts { lock_holds: 80, refused_writes: 70, leases: 60 },
         linearizability: "905 operations are linearizable, by revision".to_owned(),
-        end: RunVerdict::Ok,
+        verdict: RunVerdict::Ok,
         saved_in: None,
     }
 }
 
 #[test]
-fn a_report_counts_effective_faults_and_names_the_others() {
+fn a_report_counts_effective_faults_and_lists_the_others() {
     expect![[r#"
         FAULT       TRIED  TOOK EFFECT  LAST
-        kill        1      1            n0 was away
+        kill        1      1            n0 was down
         slow        1      0            nothing was sent
         clock-jump  0      0            there is no library
         flip        0      0            not reached

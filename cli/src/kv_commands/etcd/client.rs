@@ -24,9 +24,9 @@ use std::{
 /// The first possible key. As a range end, it means unbounded.
 pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// Maximum number of keys in one reply.
-const PAGE_MAX: i64 = 1000;
+const PAGE_KEYS_MAX: i64 = 1000;
 /// Maximum number of concurrent calls.
-const CALLS_MAX: usize = 64;
+const CONCURRENT_CALLS_MAX: usize = 64;
 
 pub struct EtcdClient {
     stream: Stream,
@@ -36,21 +36,32 @@ pub struct EtcdClient {
     timeout: Span,
     watch: Option<ClientCall>,
     /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
-    page: i64,
-    received: Vec<u8>,
+    page_keys: i64,
+    read_buffer: Vec<u8>,
 }
 
 impl EtcdClient {
     /// Connects to a URL without a path.
     pub fn connect(url: &str, tls: &Tls, timeout: Span) -> Result<Self, CallError> {
         let address = url.split_once("://").map_or(url, |(_, address)| address);
-        let socket = connect(address, timeout).map_err(CallError::lost)?;
-        socket.set_nodelay(true).map_err(CallError::lost)?;
+        let socket = connect(address, timeout).map_err(CallError::unavailable)?;
+        socket.set_nodelay(true).map_err(CallError::unavailable)?;
         let limit = Some(until(Time::ZERO, Time::ZERO + timeout));
-        socket.set_write_timeout(limit).and_then(|()| socket.set_read_timeout(limit)).map_err(CallError::lost)?;
-        let stream = Stream::new(socket, address, tls).map_err(CallError::lost)?;
+        socket
+            .set_write_timeout(limit)
+            .and_then(|()| socket.set_read_timeout(limit))
+            .map_err(CallError::unavailable)?;
+        let stream = Stream::new(socket, address, tls).map_err(CallError::unavailable)?;
         let (client, clock) = (Client::new(url), Clock::default());
-        Ok(Self { stream, client, clock, timeout, watch: None, page: PAGE_MAX, received: vec![0; 64 << 10] })
+        Ok(Self {
+            stream,
+            client,
+            clock,
+            timeout,
+            watch: None,
+            page_keys: PAGE_KEYS_MAX,
+            read_buffer: vec![0; 64 << 10],
+        })
     }
 
     pub fn now(&mut self) -> Time {
@@ -67,13 +78,13 @@ impl EtcdClient {
     /// One page of keys at `revision`, starting at `from`. Also returns whether more keys follow.
     pub fn page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
         loop {
-            let limit = self.page;
+            let limit = self.page_keys;
             let request =
                 RangeRequest { key: from.clone(), range_end: FIRST_KEY, limit, revision, ..Default::default() };
             match self.call::<RangeResponse>("/etcdserverpb.KV/Range", &request) {
-                Err(error) if error.is_too_long() && limit > 1 => self.page = limit / 2,
+                Err(error) if error.is_too_long() && limit > 1 => self.page_keys = limit / 2,
                 response => {
-                    self.page = PAGE_MAX.min(limit * 2);
+                    self.page_keys = PAGE_KEYS_MAX.min(limit * 2);
                     return response.map(|response| (response.kvs, response.more));
                 }
             }
@@ -88,7 +99,7 @@ impl EtcdClient {
     /// The TTLs of the given leases. Expired leases are left out.
     pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Span)>, CallError> {
         let mut ttls = Vec::new();
-        for chunk in leases.chunks(CALLS_MAX) {
+        for chunk in leases.chunks(CONCURRENT_CALLS_MAX) {
             let mut calls = Vec::new();
             for lease in chunk {
                 let request = LeaseTimeToLiveRequest { id: lease.0 as i64, keys: false };
@@ -107,14 +118,14 @@ impl EtcdClient {
     /// Calls a method once per request, with several calls in flight. Returns the result of each call.
     pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
         let mut results = Vec::new();
-        for chunk in requests.chunks(CALLS_MAX) {
+        for chunk in requests.chunks(CONCURRENT_CALLS_MAX) {
             let calls: Vec<ClientCall> =
                 chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
                     // A lost connection fails the whole batch at once. Otherwise each remaining call would wait for the
                     // timeout.
-                    Err(error) if error.is_lost() => return Err(error),
+                    Err(error) if error.is_unavailable() => return Err(error),
                     result => results.push(result),
                 }
             }
@@ -136,10 +147,10 @@ impl EtcdClient {
         loop {
             let watch = self.watch.as_mut().expect("a watch is open");
             match watch.poll_next::<WatchResponse>()? {
-                Poll::Ready(None) => return Err(CallError::lost("the watch has ended")),
+                Poll::Ready(None) => return Err(CallError::unavailable("the watch has ended")),
                 Poll::Ready(Some(response)) if response.compact_revision > 0 => return Err(CallError::compacted()),
                 Poll::Ready(Some(response)) if response.canceled => {
-                    return Err(CallError::lost(format!("the watch has ended: {}", response.cancel_reason)));
+                    return Err(CallError::unavailable(format!("the watch has ended: {}", response.cancel_reason)));
                 }
                 Poll::Ready(response) => return Ok(response),
                 Poll::Pending if self.exchange(deadline)? => {}
@@ -177,7 +188,9 @@ impl EtcdClient {
         loop {
             match call.poll_next()? {
                 Poll::Ready(Some(message)) => reply = Some(message),
-                Poll::Ready(None) => return reply.ok_or_else(|| CallError::lost("a call has ended without a reply")),
+                Poll::Ready(None) => {
+                    return reply.ok_or_else(|| CallError::unavailable("a call has ended without a reply"));
+                }
                 Poll::Pending => self.receive_or_time_out()?,
             }
         }
@@ -187,30 +200,30 @@ impl EtcdClient {
         let deadline = self.now() + self.timeout;
         match self.exchange(deadline)? {
             true => Ok(()),
-            false => Err(CallError::lost(format!("no answer for {}", self.timeout))),
+            false => Err(CallError::unavailable(format!("no answer for {}", self.timeout))),
         }
     }
 
     /// Flushes pending output, and waits for input until `deadline`. Returns whether any input arrived.
     fn exchange(&mut self, deadline: Time) -> Result<bool, CallError> {
-        self.client.advance().map_err(CallError::lost)?;
+        self.client.advance().map_err(CallError::unavailable)?;
         let output = self.client.take_output();
-        self.stream.write_all(&output).and_then(|()| self.stream.flush()).map_err(CallError::lost)?;
+        self.stream.write_all(&output).and_then(|()| self.stream.flush()).map_err(CallError::unavailable)?;
         loop {
             let remaining = until(self.clock.now(), deadline);
             if remaining.is_zero() {
                 return Ok(false);
             }
-            self.stream.socket().set_read_timeout(Some(remaining)).map_err(CallError::lost)?;
-            match self.stream.read(&mut self.received) {
-                Ok(0) => return Err(CallError::lost("the server has closed the connection")),
+            self.stream.socket().set_read_timeout(Some(remaining)).map_err(CallError::unavailable)?;
+            match self.stream.read(&mut self.read_buffer) {
+                Ok(0) => return Err(CallError::unavailable("the server has closed the connection")),
                 Ok(length) => {
-                    self.client.receive(&self.received[..length]);
-                    return self.client.advance().map(|()| true).map_err(CallError::lost);
+                    self.client.receive(&self.read_buffer[..length]);
+                    return self.client.advance().map(|()| true).map_err(CallError::unavailable);
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(CallError::lost(error)),
+                Err(error) => return Err(CallError::unavailable(error)),
             }
         }
     }

@@ -4,9 +4,9 @@
 //! no way to raise etcd's revision, so the command ends by printing the `etcdutl` option that raises it.
 
 use super::{
-    COMPARISONS_MAX, CopyError, QUIET_PERIOD, after,
+    COMPARISONS_MAX, CopyError, QUIET_PERIOD,
     client::{EtcdClient, FIRST_KEY},
-    stream,
+    key_after, stream,
 };
 use crate::{
     connection::Connection,
@@ -50,9 +50,9 @@ pub fn export(
         return Err(CommandError::new(Exit::NotDone, why));
     }
     let mut export = Export { connection, etcd };
-    let Compared { revision, keys, .. } = export.copy().map_err(|error| {
+    let Comparison { revision, keys, .. } = export.copy().map_err(|error| {
         let CommandError { exit, message, .. } = error.into_command_error();
-        CommandError::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
+        CommandError::new(exit, format!("{message}; to resume, repeat the command with --replace"))
     })?;
     // etcdutl adds this number to etcd's current revision, which may already be high after an earlier rollback.
     let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
@@ -73,7 +73,7 @@ struct Export<'c> {
     etcd: EtcdClient,
 }
 
-struct Compared {
+struct Comparison {
     /// The revision of Ios that was compared.
     revision: Revision,
     keys: u64,
@@ -83,7 +83,7 @@ struct Compared {
 }
 
 /// The etcd keys that have not been compared yet.
-struct Remaining {
+struct EtcdCursor {
     page: VecDeque<KeyValue>,
     /// Where the next page starts, or `None` after the last page.
     next: Option<Bytes>,
@@ -91,7 +91,7 @@ struct Remaining {
 
 impl Export<'_> {
     /// Copies repeatedly, until a pass finds no change since the previous pass.
-    fn copy(&mut self) -> Result<Compared, CopyError> {
+    fn copy(&mut self) -> Result<Comparison, CopyError> {
         self.compare()?;
         for _ in 0..COMPARISONS_MAX {
             let end = self.etcd.now() + QUIET_PERIOD;
@@ -111,9 +111,9 @@ impl Export<'_> {
     }
 
     /// Makes etcd equal to Ios as it is now.
-    fn compare(&mut self) -> Result<Compared, CopyError> {
+    fn compare(&mut self) -> Result<Comparison, CopyError> {
         let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(CopyError::Fatal)?;
-        let mut in_etcd = Remaining { page: VecDeque::new(), next: Some(FIRST_KEY) };
+        let mut in_etcd = EtcdCursor { page: VecDeque::new(), next: Some(FIRST_KEY) };
         let (mut keys, mut has_changed) = (0, false);
         while let Some(reply) = pages.next(self.connection).map_err(CopyError::Fatal)? {
             let mut puts = Vec::new();
@@ -142,12 +142,12 @@ impl Export<'_> {
             }
         }
         has_changed |= self.delete_before(&mut in_etcd, None)?;
-        Ok(Compared { revision: pages.revision, keys, has_changed })
+        Ok(Comparison { revision: pages.revision, keys, has_changed })
     }
 
     /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
     /// had no lease.
-    fn delete_before(&mut self, in_etcd: &mut Remaining, end: Option<&[u8]>) -> Result<bool, CopyError> {
+    fn delete_before(&mut self, in_etcd: &mut EtcdCursor, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {
             let mut deletes = Vec::new();
@@ -158,7 +158,7 @@ impl Export<'_> {
             self.etcd.call_all("/etcdserverpb.KV/DeleteRange", &deletes)?.into_iter().try_for_each(|result| result)?;
             let Some(from) = in_etcd.next.take_if(|_| in_etcd.page.is_empty()) else { return Ok(has_changed) };
             let (page, more) = self.etcd.page(&from, 0)?;
-            in_etcd.next = page.last().filter(|_| more).map(|last| after(&last.key));
+            in_etcd.next = page.last().filter(|_| more).map(|last| key_after(&last.key));
             in_etcd.page = page.into();
         }
     }

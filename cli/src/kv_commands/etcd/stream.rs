@@ -26,11 +26,11 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
         (true, None) => {
-            let why = "an https:// address needs --cacert, with the certificate of the authority of etcd";
+            let why = "an https:// address needs --cacert, with the CA certificate of etcd";
             return Err(CommandError::new(Exit::Usage, why));
         }
         (false, Some(_)) => {
-            return Err(CommandError::new(Exit::Usage, "--cacert belongs to an address that begins with https://"));
+            return Err(CommandError::new(Exit::Usage, "--cacert requires an address that begins with https://"));
         }
     };
     let client_identity = etcd.cert.as_deref().zip(etcd.key.as_deref());
@@ -47,7 +47,7 @@ impl Stream {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut connection = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         connection.complete_io(&mut socket).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "it does not answer in TLS"),
+            ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"),
             _ => error,
         })?;
         Ok(Self::Encrypted(Box::new(StreamOwned::new(connection, socket))))

@@ -66,7 +66,7 @@ fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
     });
 }
 
-fn assert_visible(cluster: &Cluster, id: u8, name: &str) {
+fn assert_reported(cluster: &Cluster, id: u8, name: &str) {
     assert_in_metric_and_log(cluster, id, name);
     assert_finding(cluster, id, name);
 }
@@ -79,12 +79,12 @@ fn health(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
 }
 
 fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
-    assert_visible(cluster, id, name);
+    assert_reported(cluster, id, name);
     assert_eq!(health(cluster, id), (503, 503, false));
 }
 
 /// Waits until the metric and the log both show that the condition has cleared.
-fn assert_ends(cluster: &Cluster, id: u8, name: &str) {
+fn assert_clears(cluster: &Cluster, id: u8, name: &str) {
     await_metric(cluster, id, name, 0);
     let reports_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
     eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(reports_end));
@@ -95,7 +95,7 @@ fn start_on_faulty_disk(cluster: &mut Cluster, id: u8) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/conditions/faulty_disk.c");
     let library = format!("{root}/faulty_disk{id}.so");
     assert_success(&Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source, "-ldl"]).output().unwrap());
-    cluster.start_member_after(id, &format!("export LD_PRELOAD={library} FAULTY_DISK={root}/fault"));
+    cluster.start_member_with_setup(id, &format!("export LD_PRELOAD={library} FAULTY_DISK={root}/fault"));
 }
 
 fn faulty_disk_cluster(members: u8, settings: &str) -> Cluster {
@@ -114,7 +114,7 @@ fn try_put(cluster: &Cluster, key: &str, value: &str) -> bool {
     cluster.command(&["put", key, value, "--timeout", "300ms"]).output().unwrap().status.success()
 }
 
-fn etcd(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
+fn etcd_request(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
     let line = format!("POST /v3/{path}");
     serde_json::from_slice(&ask(cluster.http_address(id), &line, "", request.to_string().as_bytes()).2).unwrap()
 }
@@ -132,7 +132,7 @@ fn unwritable_disk_is_reported() {
         assert!(!try_put(&cluster, "a", "1"));
         assert_not_ready(&cluster, 0, name);
         set_fault(&cluster, "");
-        assert_ends(&cluster, 0, name);
+        assert_clears(&cluster, 0, name);
     }
     fs::remove_dir_all(cluster.data(0)).unwrap();
     assert_not_ready(&cluster, 0, "data-directory-gone");
@@ -145,13 +145,13 @@ fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     // Only writes to the log hang, so the member's probe of its data directory does not detect the fault.
     set_fault(&cluster, &format!("/n{id}/log 0 -1"));
     let put = json!({"key": "YQ=="});
-    eventually("a forwarded write succeeds", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
+    eventually("a forwarded write succeeds", || etcd_request(&cluster, id, "kv/put", &put)["header"].is_object());
     assert_not_ready(&cluster, id, "disk-stalled");
-    let errors = etcd(&cluster, id, "maintenance/status", &json!({}))["errors"].to_string();
+    let errors = etcd_request(&cluster, id, "maintenance/status", &json!({}))["errors"].to_string();
     assert!(errors.contains("cannot write to its disk"), "{errors}");
-    assert!(etcd(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
+    assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     set_fault(&cluster, "");
-    assert_ends(&cluster, id, "disk-stalled");
+    assert_clears(&cluster, id, "disk-stalled");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn stalled_commits_are_reported() {
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
     // `etcdctl endpoint health` sends this request in addition to a read. The read still works.
-    assert!(etcd(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
+    assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }
 
@@ -181,7 +181,7 @@ fn missing_members_are_reported() {
     cluster.start_member(0);
     assert_not_ready(&cluster, 0, "bootstrapping");
     cluster.start_member(1);
-    assert_ends(&cluster, 0, "bootstrapping");
+    assert_clears(&cluster, 0, "bootstrapping");
     cluster.ios(&["put", "a", "a-value-to-be-found"]);
     cluster.ios(&["put", "b", "last"]);
     cluster.signal(1, Signal::TERM);
@@ -198,7 +198,7 @@ fn missing_members_are_reported() {
     cluster.start_member(1);
     assert_not_ready(&cluster, 1, "repairing");
     cluster.start_member(0);
-    assert_ends(&cluster, 1, "repairing");
+    assert_clears(&cluster, 1, "repairing");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn partition_between_two_members_is_reported() {
     cluster.ios(&["put", "a", "1"]);
     // The leader must be n0, the only member that is connected to both others.
     eventually("n0 leads", || cluster.command(&["transfer", "--to", "0"]).output().is_ok() && cluster.leader() == 0);
-    assert_visible(&cluster, 1, "peer-unreachable");
+    assert_reported(&cluster, 1, "peer-unreachable");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn member_waiting_for_a_snapshot_is_reported() {
     start_on_faulty_disk(&mut cluster, id);
     assert_not_ready(&cluster, id, "behind");
     set_fault(&cluster, "");
-    assert_ends(&cluster, id, "behind");
+    assert_clears(&cluster, id, "behind");
 }
 
 #[test]
@@ -250,22 +250,22 @@ fn full_log_is_reported_while_a_snapshot_stalls() {
     let cluster = faulty_disk_cluster(1, "[node]\nlength = 20\n");
     set_fault(&cluster, "/n0/snap 0 -1");
     eventually("a write is refused", || !try_put(&cluster, "a", "1"));
-    assert_visible(&cluster, 0, "log-full");
+    assert_reported(&cluster, 0, "log-full");
     assert_eq!(get(cluster.http_address(0), "/health").0, 503);
-    assert_visible(&cluster, 0, "overloaded");
+    assert_reported(&cluster, 0, "overloaded");
     set_fault(&cluster, "");
-    assert_ends(&cluster, 0, "log-full");
+    assert_clears(&cluster, 0, "log-full");
 }
 
 #[test]
 fn a_full_store_has_an_alarm_that_clears_itself() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100_000\n");
-    let alarms = || etcd(&cluster, 0, "maintenance/alarm", &json!({}))["alarms"].clone();
+    let alarms = || etcd_request(&cluster, 0, "maintenance/alarm", &json!({}))["alarms"].clone();
     cluster.ios(&["put", "a", &"v".repeat(85_000)]);
-    assert_visible(&cluster, 0, "quota-nearly-full");
+    assert_reported(&cluster, 0, "quota-nearly-full");
     assert_eq!((health(&cluster, 0), alarms()), ((200, 200, true), Value::Null));
     cluster.ios(&["put", "b", &"v".repeat(85_000)]);
-    assert_visible(&cluster, 0, "quota-exceeded");
+    assert_reported(&cluster, 0, "quota-exceeded");
     // Clients must still reach the member to delete keys.
     assert_eq!(health(&cluster, 0), (200, 503, false));
     assert_eq!(get(cluster.http_address(0), "/health?exclude=NOSPACE").0, 200);
@@ -276,7 +276,7 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
     }
     assert_success(&cluster.command(&["lock", "cleanup"]).args(["--", "true"]).output().unwrap());
     cluster.ios(&["delete", "b"]);
-    assert_ends(&cluster, 0, "quota-exceeded");
+    assert_clears(&cluster, 0, "quota-exceeded");
     assert_eq!(alarms(), Value::Null);
 }
 
@@ -284,7 +284,7 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
 fn briefly_exceeded_quota_is_logged() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 100\n");
     cluster.ios(&["put", "a", "1"]);
-    let refused = etcd(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
+    let refused = etcd_request(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
     assert_eq!(refused["error"], "etcdserver: mvcc: database space exceeded");
     cluster.ios(&["delete", "a"]);
     eventually("the condition is logged", || cluster.log(0).contains(&runbook_text("quota-exceeded")));
@@ -296,14 +296,14 @@ fn manual_alarm_is_replicated_and_durable() {
     cluster.ios(&["put", "a", "1"]);
     let alarm = json!([{"memberID": "9", "alarm": "NOSPACE"}]);
     let request = |action| json!({"action": action, "memberID": "9", "alarm": "NOSPACE"});
-    assert_eq!(etcd(&cluster, 0, "maintenance/alarm", &request("ACTIVATE"))["alarms"], alarm);
+    assert_eq!(etcd_request(&cluster, 0, "maintenance/alarm", &request("ACTIVATE"))["alarms"], alarm);
     cluster.kill(1);
     cluster.start_member(1);
-    assert_visible(&cluster, 1, "alarm");
-    assert_eq!(etcd(&cluster, 1, "maintenance/alarm", &json!({}))["alarms"], alarm);
-    let put = |id| etcd(&cluster, id, "kv/put", &json!({"key": "YQ=="}));
+    assert_reported(&cluster, 1, "alarm");
+    assert_eq!(etcd_request(&cluster, 1, "maintenance/alarm", &json!({}))["alarms"], alarm);
+    let put = |id| etcd_request(&cluster, id, "kv/put", &json!({"key": "YQ=="}));
     assert_eq!(put(1)["error"], "etcdserver: mvcc: database space exceeded");
-    assert_eq!(etcd(&cluster, 1, "maintenance/alarm", &request("DEACTIVATE"))["alarms"], alarm);
+    assert_eq!(etcd_request(&cluster, 1, "maintenance/alarm", &request("DEACTIVATE"))["alarms"], alarm);
     assert!(put(1)["header"].is_object());
 }
 
@@ -328,12 +328,12 @@ fn exceeded_client_limits_are_reported() {
         socket
     };
     let incomplete: Vec<_> = (0..6).map(|_| open(&read[..read.len() - 1])).collect();
-    assert_visible(&cluster, 0, "client-memory");
+    assert_reported(&cluster, 0, "client-memory");
     drop(incomplete);
     let mut idle: Vec<_> = (0..9).map(|_| open(b"")).collect();
-    assert_visible(&cluster, 0, "connections-nearly-full");
+    assert_reported(&cluster, 0, "connections-nearly-full");
     idle.extend([open(b""), open(b"")]);
-    assert_visible(&cluster, 0, "connections-refused");
+    assert_reported(&cluster, 0, "connections-refused");
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn changed_address_is_reported() {
     cluster.ios(&["member", "move", "0", "--client", &format!("{}:7201", cluster.addresses[0])]);
     cluster.kill(0);
     cluster.start_member(0);
-    assert_visible(&cluster, 0, "address-changed");
+    assert_reported(&cluster, 0, "address-changed");
 }
 
 /// Starts one member with a self-signed certificate for its address. `change` modifies the certificate's parameters.
@@ -356,7 +356,7 @@ fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster 
     fs::write(root.join("own.crt"), parameters.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(root.join("own.key"), key.serialize_pem()).unwrap();
     let files = format!("IOS_NODE_ETCD_CERTIFICATE={0}/own.crt IOS_NODE_ETCD_KEY={0}/own.key", root.display());
-    cluster.start_member_after(0, &format!("export {files}"));
+    cluster.start_member_with_setup(0, &format!("export {files}"));
     cluster
 }
 
@@ -364,19 +364,19 @@ fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster 
 fn unsuitable_certificate_is_reported() {
     let cluster =
         start_with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
-    assert_visible(&cluster, 0, "certificate-invalid");
+    assert_reported(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
     let cluster =
         start_with_certificate(|it| it.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]);
-    assert_visible(&cluster, 0, "certificate-unsuitable");
+    assert_reported(&cluster, 0, "certificate-unsuitable");
 }
 
 #[test]
 fn certificate_expiry_is_reported() {
     let cluster = start_with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
-    assert_visible(&cluster, 0, "certificate-expiring");
+    assert_reported(&cluster, 0, "certificate-expiring");
     fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();
-    assert_visible(&cluster, 0, "certificate-rejected");
-    assert_visible(&cluster, 0, "certificate-invalid");
+    assert_reported(&cluster, 0, "certificate-rejected");
+    assert_reported(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
 }

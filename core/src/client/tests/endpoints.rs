@@ -6,12 +6,12 @@ use expect_test::expect;
 
 #[test]
 fn redirect_moves_all_operations_to_the_leader() {
-    let mut rig = Harness::new(3);
-    // e1 turns out to be n2, which e2 names later.
-    rig.read(1).up(0).down(0).wake().wake().up_as(1, 2).value(1, 1).down(1).read(2).read(3).wake().up(2);
-    rig.script.clear();
-    rig.refuse_read(2, 2, leader_is(2)).up(1).read(4).refuse_read(2, 3, leader_is(2));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(3);
+    // e1 turns out to be n2, to which e2 redirects later.
+    harness.read(1).up(0).down(0).wake().wake().up_as(1, 2).answer_read(1, 1).down(1).read(2).read(3).wake().up(2);
+    harness.script.clear();
+    harness.refuse_read(2, 2, leader_is(2)).up(1).read(4).refuse_read(2, 3, leader_is(2));
+    harness.check(expect![[r#"
         > e2 says refused: not the leader; n2 leads
           (Moved { to: EndpointId(1), redirected: true })
           connect e1
@@ -30,47 +30,49 @@ fn redirect_moves_all_operations_to_the_leader() {
 /// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer. Returns the number of
 /// refusals before the leader is found.
 fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
-    let mut rig = Harness::with(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
-    rig.submit(1, Access::Read, Span::secs(3600));
+    let mut harness =
+        Harness::with_options(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
+    harness.submit(1, Access::Read, Span::secs(3600));
     let (mut connects, mut refusals) = (1, 0);
-    while rig.client.outstanding() > 0 && connects < 100 {
-        let lines: Vec<String> = rig.script.lines().map(String::from).collect();
-        rig.script.clear();
+    while harness.client.outstanding() > 0 && connects < 100 {
+        let lines: Vec<String> = harness.script.lines().map(String::from).collect();
+        harness.script.clear();
         for line in lines {
             if let Some(endpoint) = line.strip_prefix("  connect e") {
                 connects += 1;
-                rig.connect(endpoint.parse().unwrap());
+                harness.connect(endpoint.parse().unwrap());
             } else if let Some((endpoint, request)) = line.trim().split_once(" <- ") {
                 let endpoint: usize = endpoint[1..].parse().unwrap();
                 match (&answers[endpoint], request) {
                     (None, _) => {}
                     (Some(_), members) if members.starts_with("members") => {
-                        rig.members(endpoint, &[]);
+                        harness.members(endpoint, &[]);
                     }
                     _ if endpoint == leader => {
-                        rig.value(endpoint, 1);
+                        harness.answer_read(endpoint, 1);
                     }
                     (Some(refusal), _) => {
                         refusals += 1;
-                        rig.refuse_read(endpoint, 1, refusal.clone());
+                        harness.refuse_read(endpoint, 1, refusal.clone());
                     }
                 }
             }
         }
-        if !rig.script.contains("connect e") && !rig.script.contains(" <- ") && rig.client.outstanding() > 0 {
-            rig.wake();
+        if !harness.script.contains("connect e") && !harness.script.contains(" <- ") && harness.client.outstanding() > 0
+        {
+            harness.wake();
         }
     }
-    assert_eq!(rig.client.outstanding(), 0, "the leader is never found in {connects} connection attempts");
+    assert_eq!(harness.client.outstanding(), 0, "the leader is never found in {connects} connection attempts");
     refusals
 }
 
 #[test]
 fn leader_is_found_despite_wrong_redirects() {
-    let nobody = || Some(NOBODY_LEADS);
+    let nobody = || Some(NO_LEADER);
     let redirect = |node| Some(leader_is(node));
     assert_eq!(refusals_until_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
-    // Two nodes that name each other come first in the ring.
+    // Two nodes that redirect to each other come first in the ring.
     assert!(refusals_until_leader(&[redirect(1), redirect(0), nobody(), nobody(), nobody()], 4) <= 10);
     // Nodes redirect to a node that knows no leader. In the ring it comes second in one case, first in the other.
     assert!(refusals_until_leader(&[redirect(1), nobody(), redirect(1), redirect(1), nobody()], 4) <= 10);
@@ -82,57 +84,55 @@ fn leader_is_found_despite_wrong_redirects() {
 
 #[test]
 fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
-    rig.refuse_write(0, 1, leader_is(1)).up(1).refuse_write(1, 1, leader_is(0)).up(0);
-    assert_eq!(rig.script.matches("<- write").count(), 1, "{}", rig.script);
-    rig.wake();
-    assert_eq!(rig.script.matches("<- write").count(), 2, "{}", rig.script);
+    let mut harness = Harness::new(2);
+    harness.start_session();
+    harness.refuse_write(0, 1, leader_is(1)).up(1).refuse_write(1, 1, leader_is(0)).up(0);
+    assert_eq!(harness.script.matches("<- write").count(), 1, "{}", harness.script);
+    harness.wake();
+    assert_eq!(harness.script.matches("<- write").count(), 2, "{}", harness.script);
 }
 
 /// Most elections are short, so the first retries are frequent. During a long election, frequent retries would overload
 /// the cluster.
 #[test]
 fn without_a_leader_attempts_back_off() {
-    let mut rig = Harness::new(1);
-    rig.submit(1, Access::Read, Span::secs(3600)).up(0);
-    let tries = |rig: &Harness| rig.script.matches("<- read").count();
+    let mut harness = Harness::new(1);
+    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
+    let tries = |harness: &Harness| harness.script.matches("<- read").count();
     let mut wait = || {
-        let (before, refused_at) = (tries(&rig), rig.now);
-        rig.refuse_read(0, 1, NOBODY_LEADS);
-        while tries(&rig) == before {
-            rig.wake();
+        let (before, refused_at) = (tries(&harness), harness.now);
+        harness.refuse_read(0, 1, NO_LEADER);
+        while tries(&harness) == before {
+            harness.wake();
         }
-        rig.now.since(refused_at)
+        harness.now.since(refused_at)
     };
     let waits: Vec<Span> = (0..22).map(|_| wait()).collect();
     let ClientOptions { backoff_min, backoff_max, .. } = options();
     assert!(waits[..15].iter().all(|wait| *wait <= backoff_min.times(4)), "{waits:?}");
     assert!(waits[21] >= Span(backoff_max.0 / 2), "{waits:?}");
     // The first redirect is followed at once, however long there was no leader.
-    let before = tries(&rig);
-    rig.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
-    while tries(&rig) == before {
-        rig.wake();
+    let before = tries(&harness);
+    harness.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
+    while tries(&harness) == before {
+        harness.wake();
     }
-    let before = tries(&rig);
-    rig.refuse_read(0, 1, leader_is(1)).up(2);
-    assert_eq!(tries(&rig), before + 1, "{}", rig.script);
+    let before = tries(&harness);
+    harness.refuse_read(0, 1, leader_is(1)).up(2);
+    assert_eq!(tries(&harness), before + 1, "{}", harness.script);
 }
 
 #[test]
 fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
-    let mut rig = Harness::new(1);
+    let mut harness = Harness::new(1);
     let all = [(0, "a0"), (1, "far1"), (2, "far2")];
-    rig.write(1).report_members(&all).up(0);
-    let tag =
-        rig.last(
-            0,
-            |request| if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None },
-        );
-    rig.refuse(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
-    rig.written(2, 1, 1).read(2).down(2).wake();
-    rig.check(expect![[r#"
+    harness.write(1).report_members(&all).up(0);
+    let tag = harness.last_tag(0, |request| {
+        if let ClientRequest { tag, body: Body::Register, .. } = request { Some(*tag) } else { None }
+    });
+    harness.refuse(0, RequestKey::Tag(tag), leader_is(2)).up(2).registered(2, 1);
+    harness.written(2, 1, 1).read(2).down(2).wake();
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > e0 is up as n0
@@ -161,15 +161,15 @@ fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
 
 #[test]
 fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
-    let mut rig = Harness::new(1);
-    rig.read(1).connect(0);
-    rig.script.clear();
+    let mut harness = Harness::new(1);
+    harness.read(1).connect(0);
+    harness.script.clear();
     let long = "x".repeat(262);
-    rig.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long), (5, "\u{1b}[2J"), (6, "a0")]);
-    rig.members(0, &[(1, "elsewhere")]);
+    harness.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long), (5, "\u{1b}[2J"), (6, "a0")]);
+    harness.members(0, &[(1, "elsewhere")]);
     // The client moves to the reported address of n1, and back. By then n1 has moved.
-    rig.down(0).wake().down(1).report_members(&[(1, "moved1")]).reach(0).down(0);
-    rig.check(expect![[r#"
+    harness.down(0).wake().down(1).report_members(&[(1, "moved1")]).await_and_accept(0).down(0);
+    harness.check(expect![[r#"
         > e0 says n0 of cluster 1 of 3
           (Identified { endpoint: EndpointId(0), node: n0 })
           e1 is at far1
@@ -196,22 +196,22 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
         > e0 is down
           (Moved { to: EndpointId(1), redirected: false })
     "#]]);
-    rig.script.clear();
-    rig.told = (0..40).map(|node| (node, format!("b{node}"))).collect();
-    rig.reach(1);
-    let counts = [" is at ", "BadAddress"].map(|what| rig.script.matches(what).count());
-    assert_eq!(counts, [16, 24], "{}", rig.script);
+    harness.script.clear();
+    harness.reported_members = (0..40).map(|node| (node, format!("b{node}"))).collect();
+    harness.await_and_accept(1);
+    let counts = [" is at ", "BadAddress"].map(|what| harness.script.matches(what).count());
+    assert_eq!(counts, [16, 24], "{}", harness.script);
 }
 
 #[test]
 fn an_announced_address_is_used_when_the_connection_breaks() {
-    let mut rig = Harness::new(1);
-    rig.read(1).up(0);
-    rig.script.clear();
+    let mut harness = Harness::new(1);
+    harness.read(1).up(0);
+    harness.script.clear();
     let members = [(NodeId(0), "a0".into()), (NodeId(3), "new3".into())].into();
-    let response = ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: Some(OURS), members };
-    rig.receive(0, "n3 is a member", response).down(0).wake();
-    rig.check(expect![[r#"
+    let response = ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: Some(OWN_CLUSTER), members };
+    harness.receive(0, "n3 is a member", response).down(0).wake();
+    harness.check(expect![[r#"
         > e0 says n3 is a member
           e1 is at new3
         > e0 is down
@@ -223,17 +223,17 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
 
 #[test]
 fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
-    let mut rig = Harness::new(2);
-    rig.submit(1, Access::Read, Span::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
+    let mut harness = Harness::new(2);
+    harness.submit(1, Access::Read, Span::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
     // The leader n1 is reachable at e1, not at its reported address.
-    rig.refuse_read(0, 1, leader_is(1));
-    assert_eq!(rig.client.links.current(), EndpointId(3));
-    rig.down(3).reach(1).value(1, 1);
-    rig.script.clear();
+    harness.refuse_read(0, 1, leader_is(1));
+    assert_eq!(harness.client.links.current(), EndpointId(3));
+    harness.down(3).await_and_accept(1).answer_read(1, 1);
+    harness.script.clear();
     // From now on n1's endpoint is known, and the ring skips the reported address.
-    rig.read(2).refuse_read(1, 2, NOBODY_LEADS).reach(0).wake();
-    rig.refuse_read(0, 2, NOBODY_LEADS).reach(1);
-    rig.check(expect![[r#"
+    harness.read(2).refuse_read(1, 2, NO_LEADER).await_and_accept(0).wake();
+    harness.refuse_read(0, 2, NO_LEADER).await_and_accept(1);
+    harness.check(expect![[r#"
         > submit o2 Read
           e1 <- read (4): p2
         > e1 says refused: no leader is known
@@ -255,65 +255,65 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
 /// A lost answer, or a new leader, must not tie a client for ever to the only member that it knows.
 #[test]
 fn an_unknown_address_of_the_leader_is_asked_for_again() {
-    let mut rig = Harness::new(1);
-    rig.submit(1, Access::Read, Span::secs(3600)).up(0);
-    assert_eq!(rig.members_requests(0), 1, "asked once the connection exists");
-    rig.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
-    assert_eq!(rig.members_requests(0), 2, "the answer may still be in transit");
+    let mut harness = Harness::new(1);
+    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
+    assert_eq!(harness.members_request_count(0), 1, "asked once the connection exists");
+    harness.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
+    assert_eq!(harness.members_request_count(0), 2, "the answer may still be in transit");
     let mut refusals = 0;
-    while rig.members_requests(0) == 2 && refusals < 99 {
-        rig.wake().refuse_read(0, 1, leader_is(1));
+    while harness.members_request_count(0) == 2 && refusals < 99 {
+        harness.wake().refuse_read(0, 1, leader_is(1));
         refusals += 1;
     }
-    assert_eq!(rig.members_requests(0), 3, "asked again, because no answer came");
-    rig.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, leader_is(1));
-    assert_eq!(rig.client.links.current(), EndpointId(2));
-    assert_eq!(rig.members_requests(0), 3, "the address is known now");
+    assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
+    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, leader_is(1));
+    assert_eq!(harness.client.links.current(), EndpointId(2));
+    assert_eq!(harness.members_request_count(0), 3, "the address is known now");
 }
 
-/// A lost `Members` request is repeated even while no leader is named, because another member might know one.
+/// A lost `Members` request is repeated even while no leader is known, because another member might know one.
 #[test]
 fn lost_members_response_is_retried_without_a_leader() {
-    let mut rig = Harness::new(1);
-    rig.submit(1, Access::Read, Span::secs(3600)).up(0);
+    let mut harness = Harness::new(1);
+    harness.submit(1, Access::Read, Span::secs(3600)).up(0);
     let nobody_leads = Refusal::NotLeader { leader: None };
-    rig.refuse_read(0, 1, leader_is(1));
+    harness.refuse_read(0, 1, leader_is(1));
     let mut refusals = 0;
-    while rig.members_requests(0) == 2 && refusals < 99 {
-        rig.wake().refuse_read(0, 1, nobody_leads.clone());
+    while harness.members_request_count(0) == 2 && refusals < 99 {
+        harness.wake().refuse_read(0, 1, nobody_leads.clone());
         refusals += 1;
     }
-    assert_eq!(rig.members_requests(0), 3, "asked again, because no answer came");
-    rig.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, nobody_leads);
-    assert_ne!(rig.client.links.current(), EndpointId(0));
+    assert_eq!(harness.members_request_count(0), 3, "asked again, because no answer came");
+    harness.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, nobody_leads);
+    assert_ne!(harness.client.links.current(), EndpointId(0));
 }
 
 #[test]
 fn self_redirect_moves_to_next_endpoint() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
-    rig.refuse_write(0, 1, leader_is(0));
-    assert_eq!(rig.client.links.current(), EndpointId(1));
+    let mut harness = Harness::new(2);
+    harness.start_session();
+    harness.refuse_write(0, 1, leader_is(0));
+    assert_eq!(harness.client.links.current(), EndpointId(1));
 }
 
 #[test]
 fn overloaded_leader_is_retried_before_other_endpoints() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
+    let mut harness = Harness::new(2);
+    harness.start_session();
     for _ in 0..3 {
-        rig.refuse_write(0, 1, Refusal::OVERLOADED).wake();
+        harness.refuse_write(0, 1, Refusal::OVERLOADED).wake();
     }
-    assert_eq!((rig.client.links.current(), rig.script.matches("<- write").count()), (EndpointId(0), 3));
-    rig.refuse_write(0, 1, Refusal::OVERLOADED);
-    assert_eq!(rig.client.links.current(), EndpointId(1));
+    assert_eq!((harness.client.links.current(), harness.script.matches("<- write").count()), (EndpointId(0), 3));
+    harness.refuse_write(0, 1, Refusal::OVERLOADED);
+    assert_eq!(harness.client.links.current(), EndpointId(1));
 }
 
 #[test]
 fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
-    let mut rig = Harness::new(3);
-    rig.submit(1, Access::Write, Span::millis(20)).submit(2, Access::Read, Span::millis(20));
-    rig.down(0).wake().down(1).pass(Span::millis(20));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(3);
+    harness.submit(1, Access::Write, Span::millis(20)).submit(2, Access::Read, Span::millis(20));
+    harness.down(0).wake().down(1).advance_time(Span::millis(20));
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > submit o2 Read
@@ -327,64 +327,64 @@ fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
           o1 not done: no member answered in time
           o2 not done: no member answered in time
     "#]]);
-    assert_eq!(rig.client.deadline(), None, "nothing is left to wait for");
+    assert_eq!(harness.client.deadline(), None, "nothing is left to wait for");
 }
 
 #[test]
 fn hanging_connection_attempts_time_out_and_back_off() {
-    let mut rig = Harness::new(3);
-    rig.submit(1, Access::Read, Span::secs(3600));
+    let mut harness = Harness::new(3);
+    harness.submit(1, Access::Read, Span::secs(3600));
     for _ in 0..200 {
-        rig.wake();
+        harness.wake();
     }
-    let given_up = rig.script.matches("  disconnect").count();
-    assert_eq!((rig.script.matches("  connect").count(), given_up), (101, 100));
-    assert!(rig.now > Time::ZERO + Span::secs(100) + Span::millis(250 * 90), "too fast: {}", rig.now);
+    let given_up = harness.script.matches("  disconnect").count();
+    assert_eq!((harness.script.matches("  connect").count(), given_up), (101, 100));
+    assert!(harness.now > Time::ZERO + Span::secs(100) + Span::millis(250 * 90), "too fast: {}", harness.now);
 }
 
 #[test]
 fn attempt_timeout_grows_for_a_slow_node() {
-    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
-    rig.submit(1, Access::Read, Span::secs(10)).up(0);
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
+    harness.submit(1, Access::Read, Span::secs(10)).up(0);
     // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut timeouts = Vec::new();
     // The next deadline is the inquiry, after half of the timeout.
-    let timeout = |rig: &Harness| rig.client.deadline().unwrap().since(rig.now).times(2);
-    while rig.client.outstanding() > 0 {
-        let sent_at = rig.now;
-        let attempt_timeout = timeout(&rig);
-        assert_eq!(rig.script.matches(": p1\n").count(), timeouts.len() + 1);
+    let timeout = |harness: &Harness| harness.client.deadline().unwrap().since(harness.now).times(2);
+    while harness.client.outstanding() > 0 {
+        let sent_at = harness.now;
+        let attempt_timeout = timeout(&harness);
+        assert_eq!(harness.script.matches(": p1\n").count(), timeouts.len() + 1);
         timeouts.push(attempt_timeout);
         if attempt_timeout > Span::millis(700) {
-            rig.now = sent_at + Span::millis(700);
-            rig.value(0, 1);
+            harness.now = sent_at + Span::millis(700);
+            harness.answer_read(0, 1);
         } else {
             // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
-            while rig.script.matches(": p1\n").count() == timeouts.len() {
-                rig.wake();
-                if rig.script.ends_with("  connect e0\n") {
-                    rig.up(0);
+            while harness.script.matches(": p1\n").count() == timeouts.len() {
+                harness.wake();
+                if harness.script.ends_with("  connect e0\n") {
+                    harness.up(0);
                 }
             }
         }
     }
     assert_eq!(timeouts, [100, 200, 400, 800].map(Span::millis));
     // The timeout is now twice the latency of this answer.
-    rig.read(2);
-    assert_eq!(timeout(&rig), Span::millis(1400));
-    rig.value(0, 2).read(3);
-    assert_eq!(timeout(&rig), Span::millis(700));
+    harness.read(2);
+    assert_eq!(timeout(&harness), Span::millis(1400));
+    harness.answer_read(0, 2).read(3);
+    assert_eq!(timeout(&harness), Span::millis(700));
 }
 
 #[test]
 fn silent_node_causes_failover_despite_short_deadlines() {
-    let mut rig = Harness::with(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
-    rig.read(0).up(0).value(0, 0);
-    rig.script.clear();
+    let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
+    harness.read(0).up(0).answer_read(0, 0);
+    harness.script.clear();
     for operation in 1..=3 {
-        rig.submit(operation, Access::Read, Span::millis(40)).pass(Span::millis(40));
+        harness.submit(operation, Access::Read, Span::millis(40)).advance_time(Span::millis(40));
     }
-    rig.check(expect![[r#"
+    harness.check(expect![[r#"
         > submit o1 Read
           e0 <- read (3): p1
         > 40ms pass
@@ -405,49 +405,47 @@ fn silent_node_causes_failover_despite_short_deadlines() {
 
 #[test]
 fn after_enough_failed_attempts_one_election_is_suggested() {
-    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 2, ..options() });
-    rig.in_session();
-    rig.write(1);
+    let mut harness = Harness::with_options(1, ClientOptions { suggest_election_after: 2, ..options() });
+    harness.start_session();
+    harness.write(1);
     for _ in 0..2 {
-        rig.refuse_write(0, 1, NOBODY_LEADS).wake();
+        harness.refuse_write(0, 1, NO_LEADER).wake();
     }
-    let suggestions = |rig: &Harness| rig.script.matches("<- suggest").count();
-    assert_eq!(suggestions(&rig), 1, "{}", rig.script);
+    let suggestions = |harness: &Harness| harness.script.matches("<- suggest").count();
+    assert_eq!(suggestions(&harness), 1, "{}", harness.script);
     let last = "(Retried { operation: OperationId(0), attempt: 3 })\n  e0 <- write 1/0 #1 acked 0: p0\n";
-    assert!(rig.script.ends_with(last), "{}", rig.script);
+    assert!(harness.script.ends_with(last), "{}", harness.script);
     // The answer to the suggestion settles nothing, and the other write fails too, without another suggestion.
-    let connection =
-        rig.last(
-            0,
-            |request| if let ClientRequest { tag, body: Body::Suggest, .. } = request { Some(*tag) } else { None },
-        );
-    rig.script.clear();
-    rig.receive(0, "done", ClientResponse::Done { tag: connection });
-    assert_eq!(rig.script, "> e0 says done\n");
+    let connection = harness.last_tag(0, |request| {
+        if let ClientRequest { tag, body: Body::Suggest, .. } = request { Some(*tag) } else { None }
+    });
+    harness.script.clear();
+    harness.receive(0, "done", ClientResponse::Done { tag: connection });
+    assert_eq!(harness.script, "> e0 says done\n");
     for _ in 0..2 {
-        rig.refuse_write(0, 2, NOBODY_LEADS).wake();
+        harness.refuse_write(0, 2, NO_LEADER).wake();
     }
-    assert_eq!(suggestions(&rig), 0, "{}", rig.script);
-    rig.pass(Span::millis(500));
+    assert_eq!(suggestions(&harness), 0, "{}", harness.script);
+    harness.advance_time(Span::millis(500));
     for _ in 0..2 {
-        rig.refuse_write(0, 1, NOBODY_LEADS).wake();
+        harness.refuse_write(0, 1, NO_LEADER).wake();
     }
-    assert_eq!(suggestions(&rig), 1, "{}", rig.script);
+    assert_eq!(suggestions(&harness), 1, "{}", harness.script);
 
-    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 0, ..options() });
-    rig.in_session();
+    let mut harness = Harness::with_options(1, ClientOptions { suggest_election_after: 0, ..options() });
+    harness.start_session();
     for _ in 0..20 {
-        rig.refuse_write(0, 1, NOBODY_LEADS).wake();
+        harness.refuse_write(0, 1, NO_LEADER).wake();
     }
-    assert_eq!(suggestions(&rig), 0, "{}", rig.script);
+    assert_eq!(suggestions(&harness), 0, "{}", harness.script);
 }
 
 #[test]
 fn an_election_is_suggested_also_if_no_session_can_be_opened() {
-    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 2, ..options() });
-    rig.submit(0, Access::Write, Span::secs(100)).up(0);
+    let mut harness = Harness::with_options(1, ClientOptions { suggest_election_after: 2, ..options() });
+    harness.submit(0, Access::Write, Span::secs(100)).up(0);
     for _ in 0..2 {
-        rig.down(0).reach(0);
+        harness.down(0).await_and_accept(0);
     }
-    assert_eq!(rig.script.matches("<- suggest").count(), 1, "{}", rig.script);
+    assert_eq!(harness.script.matches("<- suggest").count(), 1, "{}", harness.script);
 }

@@ -7,7 +7,7 @@ use super::*;
 use alloc::collections::{BTreeMap, VecDeque};
 
 const NODES: usize = 3;
-const FOREIGN: ClusterFacts = ClusterFacts { id: ClusterId(9), members: 1, quorum: 1 };
+const FOREIGN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(9), members: 1, quorum: 1 };
 const TTL: Span = Span::millis(150);
 const HOSTILE_UNTIL: Time = Time(Span::millis(1_000).0);
 const END: Time = Time(Span::millis(2_000).0);
@@ -15,25 +15,25 @@ const END: Time = Time(Span::millis(2_000).0);
 /// Both directions of a connection.
 #[derive(Default)]
 struct Connection {
-    incarnation: u64,
+    connection_id: u64,
     /// The connection leads to a member of another cluster.
-    foreign: bool,
+    is_foreign: bool,
     requests: VecDeque<ClientRequest>,
     responses: VecDeque<ClientResponse>,
 }
 
 /// A request that a leader has accepted, or that is still in transit after its connection broke.
-struct Pending {
+struct PendingRequest {
     at: Time,
     endpoint: usize,
-    incarnation: u64,
+    connection_id: u64,
     request: ClientRequest,
 }
 
 #[derive(Default)]
-struct Replicated {
-    seen: Time,
-    mark: u64,
+struct ServerSession {
+    last_active: Time,
+    acked: u64,
     replies: BTreeMap<u64, Revision>,
 }
 
@@ -42,20 +42,20 @@ struct World {
     now: Time,
     client: Client,
     /// The node at each endpoint.
-    places: Vec<usize>,
+    node_at_endpoint: Vec<usize>,
     leader: usize,
     connecting: Vec<usize>,
     connections: BTreeMap<usize, Connection>,
-    lives: u64,
+    last_connection_id: u64,
     /// Number of endpoints given to the client.
-    told: usize,
+    given_endpoints: usize,
     /// Number of connections that led to another cluster.
-    foreign: u64,
+    foreign_connections: u64,
     /// Requests that a leader has accepted but not yet executed.
-    log: Vec<Pending>,
+    log: Vec<PendingRequest>,
     /// Requests that were sent on connections that have since broken, and are still in transit to a node.
-    stray: Vec<Pending>,
-    sessions: BTreeMap<SessionId, Replicated>,
+    in_transit: Vec<PendingRequest>,
+    sessions: BTreeMap<SessionId, ServerSession>,
     executed: BTreeMap<Bytes, u64>,
     revision: u64,
     submitted: Vec<(Access, Bytes, Time)>,
@@ -66,7 +66,7 @@ struct World {
 impl World {
     /// With odd seeds, the client is given only one member. The first member it asks reports all or some of the others.
     fn new(seed: u64) -> Self {
-        let told = if seed.is_multiple_of(2) { NODES } else { 1 };
+        let given_endpoints = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
             try_timeout: Span::millis(20),
             backoff_min: Span::millis(1),
@@ -78,16 +78,16 @@ impl World {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
             now: Time::ZERO,
-            client: Client::new(addresses(told), options, seed, Time::ZERO),
-            places: (0..told).collect(),
+            client: Client::new(addresses(given_endpoints), options, seed, Time::ZERO),
+            node_at_endpoint: (0..given_endpoints).collect(),
             leader: 0,
             connecting: Vec::new(),
             connections: BTreeMap::new(),
-            lives: 0,
-            told,
-            foreign: 0,
+            last_connection_id: 0,
+            given_endpoints,
+            foreign_connections: 0,
             log: Vec::new(),
-            stray: Vec::new(),
+            in_transit: Vec::new(),
             sessions: BTreeMap::new(),
             executed: BTreeMap::new(),
             revision: 0,
@@ -102,7 +102,7 @@ impl World {
             self.now = self.now + Span::millis(1);
             self.submit();
             self.connect();
-            for endpoint in 0..self.places.len() {
+            for endpoint in 0..self.node_at_endpoint.len() {
                 self.deliver(endpoint);
             }
             self.execute();
@@ -132,16 +132,16 @@ impl World {
         for output in out {
             match output {
                 ClientOutput::Connect { endpoint } => self.connecting.push(endpoint.0),
-                ClientOutput::Disconnect { endpoint } => self.cut(endpoint.0),
+                ClientOutput::Disconnect { endpoint } => self.break_connection(endpoint.0),
                 ClientOutput::Send { endpoint, request } => {
                     let connection = self.connections.get_mut(&endpoint.0).expect("requests need an open connection");
                     let is_greeting = matches!(request, ClientRequest { body: Body::Members, .. });
-                    assert!(is_greeting || !connection.foreign, "a foreign member is sent {request:?}");
+                    assert!(is_greeting || !connection.is_foreign, "a foreign member is sent {request:?}");
                     connection.requests.push_back(request);
                 }
                 ClientOutput::Learned { endpoint, address } => {
-                    assert_eq!(endpoint.0, self.places.len(), "no member changes its address");
-                    self.places.push(address[1..].parse().unwrap());
+                    assert_eq!(endpoint.0, self.node_at_endpoint.len(), "no member changes its address");
+                    self.node_at_endpoint.push(address[1..].parse().unwrap());
                 }
                 ClientOutput::Complete { operation, outcome } => {
                     let before = self.outcomes.insert(operation, (self.now, outcome));
@@ -156,14 +156,15 @@ impl World {
 
     /// Submits operations: many with short deadlines while the cluster is hostile, and fewer with long ones afterwards.
     fn submit(&mut self) {
-        let calm = self.now >= HOSTILE_UNTIL;
-        if self.now > HOSTILE_UNTIL + Span::millis(700) || random_below(&mut self.rng, if calm { 12 } else { 3 }) > 0 {
+        let is_calm = self.now >= HOSTILE_UNTIL;
+        if self.now > HOSTILE_UNTIL + Span::millis(700) || random_below(&mut self.rng, if is_calm { 12 } else { 3 }) > 0
+        {
             return;
         }
         let number = self.submitted.len() as u64;
         let access = if random_below(&mut self.rng, 4) == 0 { Access::Read } else { Access::Write };
         let payload = Bytes::copy_from_slice(&number.to_le_bytes());
-        let timeout_millis = if calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
+        let timeout_millis = if is_calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
         let deadline = self.now + Span::millis(timeout_millis);
         self.submitted.push((access, payload.clone(), deadline));
         self.step(ClientInput::Submit {
@@ -181,27 +182,29 @@ impl World {
             if self.chance(4) {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             } else if !self.chance(10) {
-                self.lives += 1;
+                self.last_connection_id += 1;
                 // Until the client has a cluster, the test puts a foreign member only at e0, and only if several
                 // endpoints were given. A client with a single endpoint would accept any cluster.
-                let may_be_foreign = endpoint == 0 && self.told > 1 || self.client.cluster().is_some();
-                let foreign = may_be_foreign && self.chance(6);
-                self.foreign += u64::from(foreign);
-                self.connections
-                    .insert(endpoint, Connection { incarnation: self.lives, foreign, ..Connection::default() });
+                let may_be_foreign = endpoint == 0 && self.given_endpoints > 1 || self.client.cluster().is_some();
+                let is_foreign = may_be_foreign && self.chance(6);
+                self.foreign_connections += u64::from(is_foreign);
+                self.connections.insert(
+                    endpoint,
+                    Connection { connection_id: self.last_connection_id, is_foreign, ..Connection::default() },
+                );
                 self.step(ClientInput::Connected { endpoint: EndpointId(endpoint) });
             }
         }
     }
 
     /// Breaks a connection. Requests in transit may still arrive much later; answers in transit are lost.
-    fn cut(&mut self, endpoint: usize) {
+    fn break_connection(&mut self, endpoint: usize) {
         self.connecting.retain(|connecting| *connecting != endpoint);
         let Some(connection) = self.connections.remove(&endpoint) else { return };
         for request in connection.requests {
             if self.chance(2) {
                 let at = self.now + Span::millis(random_below(&mut self.rng, 400));
-                self.stray.push(Pending { at, endpoint, incarnation: connection.incarnation, request });
+                self.in_transit.push(PendingRequest { at, endpoint, connection_id: connection.connection_id, request });
             }
         }
     }
@@ -209,14 +212,14 @@ impl World {
     /// Delivers the traffic of one connection.
     fn deliver(&mut self, endpoint: usize) {
         if self.connections.contains_key(&endpoint) && self.chance(80) {
-            self.cut(endpoint);
+            self.break_connection(endpoint);
             self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
         }
         while let Some(connection) = self.connections.get_mut(&endpoint)
             && let Some(request) = connection.requests.pop_front()
         {
-            let incarnation = connection.incarnation;
-            self.serve(endpoint, incarnation, request);
+            let connection_id = connection.connection_id;
+            self.serve(endpoint, connection_id, request);
             if self.chance(3) {
                 break;
             }
@@ -229,54 +232,58 @@ impl World {
         }
     }
 
-    fn answer(&mut self, endpoint: usize, incarnation: u64, response: ClientResponse) {
+    fn answer(&mut self, endpoint: usize, connection_id: u64, response: ClientResponse) {
         if let Some(connection) =
-            self.connections.get_mut(&endpoint).filter(|connection| connection.incarnation == incarnation)
+            self.connections.get_mut(&endpoint).filter(|connection| connection.connection_id == connection_id)
         {
             connection.responses.push_back(response);
         }
     }
 
-    fn serve(&mut self, endpoint: usize, incarnation: u64, request: ClientRequest) {
+    fn serve(&mut self, endpoint: usize, connection_id: u64, request: ClientRequest) {
         if let ClientRequest { tag, body: Body::Suggest, .. } = request {
-            self.answer(endpoint, incarnation, ClientResponse::Done { tag });
+            self.answer(endpoint, connection_id, ClientResponse::Done { tag });
             return;
         }
         if let ClientRequest { body: Body::Inquire { request }, .. } = request {
             let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
-            self.answer(endpoint, incarnation, ClientResponse::Progress { request, is_pending });
+            self.answer(endpoint, connection_id, ClientResponse::Progress { request, is_pending });
             return;
         }
         if let ClientRequest { tag, body: Body::Members, .. } = request {
             let reported = if self.chance(3) { 1 } else { NODES };
             let members = addresses(reported).into_iter().enumerate();
             let members = members.map(|(node, address)| (NodeId(node as u8), address)).collect();
-            let node = NodeId(self.places[endpoint] as u8);
+            let node = NodeId(self.node_at_endpoint[endpoint] as u8);
             let (cluster, members) = match self.connections.get(&endpoint) {
-                Some(connection) if connection.foreign => (FOREIGN, [(node, "trap".to_string())].into()),
-                _ => (OURS, members),
+                Some(connection) if connection.is_foreign => (FOREIGN_CLUSTER, [(node, "trap".to_string())].into()),
+                _ => (OWN_CLUSTER, members),
             };
-            self.answer(endpoint, incarnation, ClientResponse::Members { tag, node, cluster: Some(cluster), members });
+            self.answer(
+                endpoint,
+                connection_id,
+                ClientResponse::Members { tag, node, cluster: Some(cluster), members },
+            );
             return;
         }
         let leader_hint = if self.chance(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
         let leader = (!self.chance(4)).then_some(NodeId(leader_hint as u8));
         let refusal = if self.chance(40) {
             Some(Refusal::NotReady)
-        } else if self.places[endpoint] != self.leader {
+        } else if self.node_at_endpoint[endpoint] != self.leader {
             Some(Refusal::NotLeader { leader })
         } else if self.chance(20) {
             Some(Refusal::Overloaded { retry_after: Span::millis(random_below(&mut self.rng, 3) * 20) })
         } else if self.chance(40) {
-            Some(Refusal::Invalid("for the sake of it".into()))
+            Some(Refusal::Invalid("injected by the test".into()))
         } else {
             None
         };
         if let Some(refusal) = refusal {
-            self.answer(endpoint, incarnation, ClientResponse::Refused { request: request.key(), refusal });
+            self.answer(endpoint, connection_id, ClientResponse::Refused { request: request.key(), refusal });
         } else if !self.chance(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
-            self.log.push(Pending { at: self.now + Span::millis(delay), endpoint, incarnation, request });
+            self.log.push(PendingRequest { at: self.now + Span::millis(delay), endpoint, connection_id, request });
         }
     }
 
@@ -287,7 +294,7 @@ impl World {
         for mut pending in core::mem::take(&mut self.log) {
             if self.chance(2) {
                 let (request, refusal) = (pending.request.key(), Refusal::Deposed { leader: None });
-                self.answer(pending.endpoint, pending.incarnation, ClientResponse::Refused { request, refusal });
+                self.answer(pending.endpoint, pending.connection_id, ClientResponse::Refused { request, refusal });
             }
             if self.chance(2) {
                 pending.at = pending.at + Span::millis(random_below(&mut self.rng, 100));
@@ -298,37 +305,37 @@ impl World {
 
     fn execute(&mut self) {
         let now = self.now;
-        for pending in self.stray.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
+        for pending in self.in_transit.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
             let is_answered_at_once =
                 matches!(pending.request.body, Body::Members | Body::Suggest | Body::Inquire { .. });
-            if self.places[pending.endpoint] == self.leader && !is_answered_at_once {
+            if self.node_at_endpoint[pending.endpoint] == self.leader && !is_answered_at_once {
                 self.log.push(pending);
             }
         }
         for pending in self.log.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
             let response = self.apply(&pending.request);
-            self.answer(pending.endpoint, pending.incarnation, response);
+            self.answer(pending.endpoint, pending.connection_id, response);
         }
     }
 
     fn apply(&mut self, request: &ClientRequest) -> ClientResponse {
         let now = self.now;
-        self.sessions.retain(|_, session| now.since(session.seen) < TTL);
+        self.sessions.retain(|_, session| now.since(session.last_active) < TTL);
         let refused = |refusal| ClientResponse::Refused { request: request.key(), refusal };
         let tag = &request.tag;
         match &request.body {
             Body::Register => {
                 self.revision += 1;
                 let session = SessionId { index: Index(self.revision), position: 0 };
-                self.sessions.insert(session, Replicated { seen: now, ..Replicated::default() });
+                self.sessions.insert(session, ServerSession { last_active: now, ..ServerSession::default() });
                 ClientResponse::Registered { tag: *tag, session, ttl: TTL }
             }
             Body::Write { session: id, sequence, acked, payload, .. } => {
                 let Some(session) = self.sessions.get_mut(id) else { return refused(Refusal::Expired) };
-                session.seen = now;
-                session.mark = session.mark.max(acked.0);
-                session.replies = session.replies.split_off(&(session.mark + 1));
-                if sequence.0 <= session.mark {
+                session.last_active = now;
+                session.acked = session.acked.max(acked.0);
+                session.replies = session.replies.split_off(&(session.acked + 1));
+                if sequence.0 <= session.acked {
                     return refused(Refusal::Stale);
                 }
                 let revision = *session.replies.entry(sequence.0).or_insert_with(|| {
@@ -341,7 +348,7 @@ impl World {
             }
             Body::KeepAlive { session } => match self.sessions.get_mut(session) {
                 Some(session) => {
-                    session.seen = now;
+                    session.last_active = now;
                     ClientResponse::Done { tag: *tag }
                 }
                 None => refused(Refusal::Expired),
@@ -387,13 +394,13 @@ fn outcomes_are_correct_under_random_faults() {
         for number in 0..world.submitted.len() {
             let kind = check_outcome(&world, number);
             *counts.entry(kind).or_default() += 1;
-            let calm = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
+            let is_calm = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
             assert!(
-                !calm || matches!(kind, "done" | "read"),
+                !is_calm || matches!(kind, "done" | "read"),
                 "seed {seed}: operation {number} is {kind} after the faults ended"
             );
         }
-        *counts.entry("foreign members met").or_default() += world.foreign;
+        *counts.entry("foreign members met").or_default() += world.foreign_connections;
         for note in &world.notes {
             let kind = match note {
                 ClientNote::Retried { .. } => "retries",
@@ -401,7 +408,7 @@ fn outcomes_are_correct_under_random_faults() {
                 ClientNote::GaveUpSession { expired: true, .. } => "sessions expired",
                 ClientNote::GaveUpSession { expired: false, .. } => "sessions given up",
                 ClientNote::Moved { redirected: true, .. } => "redirects",
-                ClientNote::Ignored(IgnoredAnswer::EarlierTry) => "refusals of earlier tries",
+                ClientNote::Ignored(IgnoredAnswer::AbandonedAttempt) => "refusals of abandoned attempts",
                 ClientNote::Ignored(IgnoredAnswer::Unasked) => "late answers",
                 _ => "other notes",
             };
@@ -420,7 +427,7 @@ fn outcomes_are_correct_under_random_faults() {
         "sessions expired",
         "sessions given up",
         "redirects",
-        "refusals of earlier tries",
+        "refusals of abandoned attempts",
         "late answers",
         "foreign members met",
     ] {

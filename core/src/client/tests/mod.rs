@@ -11,7 +11,7 @@ mod watches;
 use super::{links::LinkState, *};
 use crate::{
     ids::{ClusterId, Index, NodeId, Revision, Sequence, SessionId},
-    message::{Body, ClientRequest, ClientResponse, ClusterFacts, ReadMode, RequestKey},
+    message::{Body, ClientRequest, ClientResponse, ClusterInfo, ReadMode, RequestKey},
     service::Access,
 };
 use alloc::{
@@ -22,7 +22,7 @@ use expect_test::Expect;
 
 const TTL: Span = Span::secs(30);
 /// The cluster of all members, except in the tests about clusters.
-const OURS: ClusterFacts = ClusterFacts { id: ClusterId(1), members: 3, quorum: 2 };
+const OWN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 };
 
 /// A client, the time, and the script so far.
 struct Harness {
@@ -31,7 +31,7 @@ struct Harness {
     script: String,
     sent: Vec<(EndpointId, ClientRequest)>,
     /// The member addresses that members report on a new connection.
-    told: Vec<(u8, String)>,
+    reported_members: Vec<(u8, String)>,
 }
 
 fn options() -> ClientOptions {
@@ -45,25 +45,25 @@ fn addresses(count: usize) -> Vec<String> {
 
 impl Harness {
     fn new(endpoints: usize) -> Self {
-        Self::with(endpoints, options())
+        Self::with_options(endpoints, options())
     }
 
     /// A client that starts at e0 and knows its cluster.
-    fn with(endpoints: usize, options: ClientOptions) -> Self {
-        let mut rig = Self::undecided(addresses(endpoints), options);
-        rig.client.join(OURS.id);
-        rig
+    fn with_options(endpoints: usize, options: ClientOptions) -> Self {
+        let mut harness = Self::without_cluster(addresses(endpoints), options);
+        harness.client.join(OWN_CLUSTER.id);
+        harness
     }
 
     /// A client that starts at e0 and does not know its cluster yet.
-    fn undecided(addresses: Vec<String>, options: ClientOptions) -> Self {
+    fn without_cluster(addresses: Vec<String>, options: ClientOptions) -> Self {
         let starts_at_0 = |seed: &u64| {
             let client = Client::new(addresses.clone(), options.clone(), *seed, Time::ZERO);
             client.links.current() == EndpointId(0)
         };
         let seed = (0..100).find(starts_at_0).expect("one of the first 100 seeds starts at e0");
         let client = Client::new(addresses, options, seed, Time::ZERO);
-        Harness { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), told: Vec::new() }
+        Harness { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), reported_members: Vec::new() }
     }
 
     fn step(&mut self, label: &str, input: ClientInput) -> &mut Self {
@@ -136,8 +136,8 @@ impl Harness {
         let start = self.script.len();
         self.connect(endpoint);
         if is_connecting {
-            let members = self.told.clone();
-            self.introduce(endpoint, node, Some(OURS), members);
+            let members = self.reported_members.clone();
+            self.answer_members(endpoint, node, Some(OWN_CLUSTER), members);
             let greeting = self.script.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
             self.script += &match greeting.split_once(&identified) {
@@ -150,7 +150,7 @@ impl Harness {
 
     /// From now on members report these addresses.
     fn report_members(&mut self, members: &[(u8, &str)]) -> &mut Self {
-        self.told = owned(members);
+        self.reported_members = owned(members);
         self
     }
 
@@ -164,18 +164,18 @@ impl Harness {
     }
 
     /// How often an endpoint was asked for the members' addresses.
-    fn members_requests(&self, endpoint: usize) -> usize {
+    fn members_request_count(&self, endpoint: usize) -> usize {
         self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_members_request(request)).count()
     }
 
     /// The tag of the last request to `endpoint` for which `tag_of` returns `Some`.
-    fn last(&self, endpoint: usize, tag_of: impl Fn(&ClientRequest) -> Option<u64>) -> u64 {
+    fn last_tag(&self, endpoint: usize, tag_of: impl Fn(&ClientRequest) -> Option<u64>) -> u64 {
         let requests = self.sent.iter().rev().filter(|(to, _)| to.0 == endpoint);
         requests.filter_map(|(_, request)| tag_of(request)).next().expect("such a request was sent there")
     }
 
     fn read_tag(&self, endpoint: usize, operation: u64) -> u64 {
-        self.last(endpoint, |request| match request {
+        self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Read { payload, .. }, .. } if *payload == format!("p{operation}") => {
                 Some(*tag)
             }
@@ -185,23 +185,23 @@ impl Harness {
 
     /// The member whose id equals the endpoint's number answers a repeated request for the members' addresses.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
-        self.introduce(endpoint, endpoint as u8, Some(OURS), owned(members))
+        self.answer_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
     }
 
     /// A member reports its id, its cluster and the members' addresses.
-    fn introduce(
+    fn answer_members(
         &mut self,
         endpoint: usize,
         node: u8,
-        cluster: Option<ClusterFacts>,
+        cluster: Option<ClusterInfo>,
         members: Vec<(u8, String)>,
     ) -> &mut Self {
-        let tag = self.last(endpoint, |request| match request {
+        let tag = self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Members, .. } => Some(*tag),
             _ => None,
         });
         let cluster_label = match cluster {
-            Some(ClusterFacts { id: ClusterId(id), members, .. }) => format!("cluster {id} of {members}"),
+            Some(ClusterInfo { id: ClusterId(id), members, .. }) => format!("cluster {id} of {members}"),
             None => "no cluster yet".to_string(),
         };
         let members = members.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
@@ -210,7 +210,7 @@ impl Harness {
     }
 
     fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
-        let tag = self.last(endpoint, |request| match request {
+        let tag = self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Register, .. } => Some(*tag),
             _ => None,
         });
@@ -219,7 +219,7 @@ impl Harness {
     }
 
     fn session_request_tag(&self, endpoint: usize) -> u64 {
-        self.last(endpoint, |request| match request {
+        self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Register, .. }
             | ClientRequest { tag, body: Body::KeepAlive { .. }, .. }
             | ClientRequest { tag, body: Body::Close { .. }, .. } => Some(*tag),
@@ -239,7 +239,7 @@ impl Harness {
         self.receive(endpoint, &format!("written {session} #{sequence}"), response)
     }
 
-    fn value(&mut self, endpoint: usize, operation: u64) -> &mut Self {
+    fn answer_read(&mut self, endpoint: usize, operation: u64) -> &mut Self {
         let tag = self.read_tag(endpoint, operation);
         let response = ClientResponse::Read { tag, revision: Revision(9), payload: Bytes::from_static(b"v") };
         self.receive(endpoint, &format!("o{operation} read"), response)
@@ -286,18 +286,18 @@ impl Harness {
         }
     }
 
-    fn pass(&mut self, span: Span) -> &mut Self {
+    fn advance_time(&mut self, span: Span) -> &mut Self {
         self.now = self.now + span;
         self.step(&format!("{span} pass"), ClientInput::Wake)
     }
 
     /// Waits until the client connects to an endpoint, and accepts the connection.
-    fn reach(&mut self, endpoint: usize) -> &mut Self {
-        self.call(endpoint).up(endpoint)
+    fn await_and_accept(&mut self, endpoint: usize) -> &mut Self {
+        self.await_connect(endpoint).up(endpoint)
     }
 
     /// Waits until the client connects to an endpoint.
-    fn call(&mut self, endpoint: usize) -> &mut Self {
+    fn await_connect(&mut self, endpoint: usize) -> &mut Self {
         while !matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. }) {
             assert!(self.script.len() < 10_000, "the client never connects to e{endpoint}: {}", self.script);
             self.wake();
@@ -311,7 +311,7 @@ impl Harness {
     }
 
     /// Connects to n0 at e0, opens session 1/0, and sends o0 as its first write. The script omits these steps.
-    fn in_session(&mut self) -> &mut Self {
+    fn start_session(&mut self) -> &mut Self {
         self.write(0).up(0).registered(0, 1);
         assert!(self.script.ends_with("  e0 <- write 1/0 #1 acked 0: p0\n"), "{}", self.script);
         self.script.clear();
@@ -386,7 +386,7 @@ fn text(output: &ClientOutput) -> String {
     }
 }
 
-const NOBODY_LEADS: Refusal = Refusal::NotLeader { leader: None };
+const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
 
 fn leader_is(node: u8) -> Refusal {
     Refusal::NotLeader { leader: Some(NodeId(node)) }

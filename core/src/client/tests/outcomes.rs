@@ -5,11 +5,11 @@ use expect_test::expect;
 
 #[test]
 fn h15_a_write_refused_everywhere_is_not_done() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
+    let mut harness = Harness::new(1);
+    harness.start_session();
     // The deadline comes while the write waits for its third attempt.
-    rig.refuse_write(0, 1, NOBODY_LEADS).wake().refuse_write(0, 1, Refusal::NotReady).pass(Span::secs(10));
-    rig.check(expect![[r#"
+    harness.refuse_write(0, 1, NO_LEADER).wake().refuse_write(0, 1, Refusal::NotReady).advance_time(Span::secs(10));
+    harness.check(expect![[r#"
         > e0 says refused: no leader is known
         > wake
           (Retried { operation: OperationId(0), attempt: 2 })
@@ -23,10 +23,10 @@ fn h15_a_write_refused_everywhere_is_not_done() {
 
 #[test]
 fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
-    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
-    rig.in_session();
-    rig.wake().written(0, 1, 1);
-    rig.check(expect![[r#"
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
+    harness.start_session();
+    harness.wake().written(0, 1, 1);
+    harness.check(expect![[r#"
         > wake
           o0 unknown: it was sent, but no answer came in time
           e0 <- keep alive 1/0 (4)
@@ -37,10 +37,10 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
 
 #[test]
 fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
-    rig.wake().wake().up(1).wake().refuse_write(1, 1, NOBODY_LEADS).pass(Span::secs(10));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.start_session();
+    harness.wake().wake().up(1).wake().refuse_write(1, 1, NO_LEADER).advance_time(Span::secs(10));
+    harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
           disconnect e0
@@ -64,12 +64,12 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 
 #[test]
 fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() {
-    let mut rig = Harness::new(2);
+    let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
-    rig.in_session();
-    rig.pass(Span::millis(500)).write(1).progress(0, false).pass(Span::millis(500)).up(1).wake();
-    rig.refuse_write(0, 1, NOBODY_LEADS).refuse_write(1, 1, NOBODY_LEADS).pass(Span::secs(20));
-    rig.check(expect![[r#"
+    harness.start_session();
+    harness.advance_time(Span::millis(500)).write(1).progress(0, false).advance_time(Span::millis(500)).up(1).wake();
+    harness.refuse_write(0, 1, NO_LEADER).refuse_write(1, 1, NO_LEADER).advance_time(Span::secs(20));
+    harness.check(expect![[r#"
         > 500ms pass
           e0 <- inquire session=1/0 sequence=1
         > submit o1 Write
@@ -85,7 +85,7 @@ fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() 
           (Retried { operation: OperationId(0), attempt: 2 })
           e1 <- write 1/0 #1 acked 0: p0
         > e0 says refused: no leader is known
-          (Ignored(EarlierTry))
+          (Ignored(AbandonedAttempt))
         > e1 says refused: no leader is known
           (Moved { to: EndpointId(0), redirected: false })
           disconnect e1
@@ -98,11 +98,11 @@ fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() 
 
 #[test]
 fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.down(0).refuse_write(0, 1, NOBODY_LEADS).wake().up(0).refuse_write(0, 1, NOBODY_LEADS);
-    rig.wake().refuse_write(0, 1, NOBODY_LEADS).pass(Span::secs(10));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.down(0).refuse_write(0, 1, NO_LEADER).wake().up(0).refuse_write(0, 1, NO_LEADER);
+    harness.wake().refuse_write(0, 1, NO_LEADER).advance_time(Span::secs(10));
+    harness.check(expect![[r#"
         > e0 is down
         > e0 says refused: no leader is known
           (Ignored(NotConnected))
@@ -110,7 +110,7 @@ fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
           connect e0
         > e0 is up as n0
         > e0 says refused: no leader is known
-          (Ignored(EarlierTry))
+          (Ignored(AbandonedAttempt))
         > wake
           (Retried { operation: OperationId(0), attempt: 2 })
           e0 <- write 1/0 #1 acked 0: p0
@@ -124,10 +124,10 @@ fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
 #[test]
 fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
     let invalid = || Refusal::Invalid("no such verb".to_string());
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.refuse_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().refuse_write(0, 2, invalid());
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.refuse_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().refuse_write(0, 2, invalid());
+    harness.check(expect![[r#"
         > e0 says refused: invalid request: no such verb
           o0 not done: invalid request: no such verb
         > submit o1 Write
@@ -146,11 +146,11 @@ fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
 
 #[test]
 fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NOBODY_LEADS);
-    rig.pass(Span::secs(10));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NO_LEADER);
+    harness.advance_time(Span::secs(10));
+    harness.check(expect![[r#"
         > e0 says refused: leader stepped down; outcome unknown
         > wake
           (Retried { operation: OperationId(0), attempt: 2 })
@@ -164,10 +164,10 @@ fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
 
 #[test]
 fn a_late_result_counts_on_any_connection_and_only_once() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
-    rig.wake().wake().up(1).written(1, 1, 1).written(1, 1, 1);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.start_session();
+    harness.wake().wake().up(1).written(1, 1, 1).written(1, 1, 1);
+    harness.check(expect![[r#"
         > wake
           (TimedOut { endpoint: EndpointId(0) })
           disconnect e0
@@ -184,10 +184,10 @@ fn a_late_result_counts_on_any_connection_and_only_once() {
 
 #[test]
 fn a_pending_write_refused_as_stale_has_an_unknown_outcome() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.refuse_write(0, 1, Refusal::Stale);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.refuse_write(0, 1, Refusal::Stale);
+    harness.check(expect![[r#"
         > e0 says refused: this request was answered before
           o0 unknown: an earlier attempt may have taken effect; the last one was refused: this request was answered before
     "#]]);
@@ -195,20 +195,20 @@ fn a_pending_write_refused_as_stale_has_an_unknown_outcome() {
 
 #[test]
 fn unexpected_answers_are_traced_and_change_nothing() {
-    let mut rig = Harness::new(2);
-    rig.in_session();
-    rig.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);
+    let mut harness = Harness::new(2);
+    harness.start_session();
+    harness.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);
     for tag in 1..=5 {
         let (revision, payload) = (Revision(1), Bytes::new());
-        rig.receive(0, &format!("read ({tag})"), ClientResponse::Read { tag, revision, payload });
-        rig.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
-        rig.refuse(0, RequestKey::Tag(tag), NOBODY_LEADS);
+        harness.receive(0, &format!("read ({tag})"), ClientResponse::Read { tag, revision, payload });
+        harness.receive(0, &format!("done ({tag})"), ClientResponse::Done { tag });
+        harness.refuse(0, RequestKey::Tag(tag), NO_LEADER);
     }
-    let ignored = rig.script.matches("Ignored").count();
-    assert_eq!((ignored, rig.script.lines().count()), (21, 43), "{}", rig.script);
-    rig.script.clear();
-    rig.written(0, 1, 1);
-    rig.check(expect![[r#"
+    let ignored = harness.script.matches("Ignored").count();
+    assert_eq!((ignored, harness.script.lines().count()), (21, 43), "{}", harness.script);
+    harness.script.clear();
+    harness.written(0, 1, 1);
+    harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
     "#]]);
@@ -216,10 +216,10 @@ fn unexpected_answers_are_traced_and_change_nothing() {
 
 #[test]
 fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
-    let mut rig = Harness::new(2);
-    rig.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
-    rig.refuse_read(0, 1, NOBODY_LEADS).refuse_read(0, 2, Refusal::OVERLOADED).up(1).wake().wake();
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
+    harness.refuse_read(0, 1, NO_LEADER).refuse_read(0, 2, Refusal::OVERLOADED).up(1).wake().wake();
+    harness.check(expect![[r#"
         > submit o1 participant read
           connect e0
         > submit o2 stale read
@@ -243,10 +243,10 @@ fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
 
 #[test]
 fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.refuse_write(0, 1, Refusal::Full { limit: 1000 });
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.refuse_write(0, 1, Refusal::Full { limit: 1000 });
+    harness.check(expect![[r#"
         > e0 says refused: the store is full: it holds more than 1000 bytes; delete keys, or raise max_state_bytes
           o0 not done: the store is full: it holds more than 1000 bytes; delete keys, or raise max_state_bytes
     "#]]);
@@ -254,10 +254,10 @@ fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
 
 #[test]
 fn a_read_of_a_mode_that_is_not_served_is_not_done() {
-    let mut rig = Harness::new(1);
-    rig.read_as(1, ReadMode::Participant).up(0);
-    rig.refuse_read(0, 1, Refusal::NotServed { mode: ReadMode::Participant });
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.read_as(1, ReadMode::Participant).up(0);
+    harness.refuse_read(0, 1, Refusal::NotServed { mode: ReadMode::Participant });
+    harness.check(expect![[r#"
         > submit o1 participant read
           connect e0
         > e0 is up as n0

@@ -7,10 +7,10 @@ const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
 
 #[test]
 fn write_is_not_retried_while_node_reports_progress() {
-    let mut rig = Harness::new(3);
-    rig.in_session().tick().progress(0, true).tick().progress(0, true).tick().progress(0, true);
-    assert!(rig.now > Time::ZERO + options().try_timeout);
-    rig.tick().progress(0, false).tick().check(expect![[r#"
+    let mut harness = Harness::new(3);
+    harness.start_session().tick().progress(0, true).tick().progress(0, true).tick().progress(0, true);
+    assert!(harness.now > Time::ZERO + options().try_timeout);
+    harness.tick().progress(0, false).tick().check(expect![[r#"
         > wake
           e0 <- inquire session=1/0 sequence=1
         > e0 says pending
@@ -33,12 +33,14 @@ fn write_is_not_retried_while_node_reports_progress() {
 
 #[test]
 fn write_is_not_retried_while_connection_is_active() {
-    let mut rig = Harness::new(3);
-    rig.in_session();
+    let mut harness = Harness::new(3);
+    harness.start_session();
     for _ in 0..4 {
-        rig.pass(Span::millis(700)).step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
+        harness
+            .advance_time(Span::millis(700))
+            .step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
     }
-    rig.written(0, 1, 1).check(expect![[r#"
+    harness.written(0, 1, 1).check(expect![[r#"
         > 700ms pass
           e0 <- inquire session=1/0 sequence=1
         > bytes arrive
@@ -57,21 +59,21 @@ fn write_is_not_retried_while_connection_is_active() {
 
 #[test]
 fn write_carries_its_timeout_and_honours_retry_after() {
-    let mut rig = Harness::new(3);
-    rig.in_session().refuse_write(0, 1, BUSY).tick();
-    let waited = rig.now.since(Time::ZERO);
+    let mut harness = Harness::new(3);
+    harness.start_session().refuse_write(0, 1, BUSY).tick();
+    let waited = harness.now.since(Time::ZERO);
     assert!((Span::millis(400)..Span::millis(820)).contains(&waited), "{waited}");
-    let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = rig.sent.last() else {
-        panic!("{}", rig.script)
+    let Some((EndpointId(0), ClientRequest { body: Body::Write { timeout, .. }, .. })) = harness.sent.last() else {
+        panic!("{}", harness.script)
     };
     assert_eq!(*timeout + waited, Span::secs(10));
 }
 
 #[test]
 fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
-    let mut rig = Harness::new(3);
-    rig.in_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
-    rig.refuse_write(0, 2, BUSY).check(expect![[r#"
+    let mut harness = Harness::new(3);
+    harness.start_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
+    harness.refuse_write(0, 2, BUSY).check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > submit o1 Write
@@ -83,23 +85,23 @@ fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
 
 #[test]
 fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
-    let mut rig = Harness::with(3, ClientOptions::default());
-    rig.in_session().written(0, 1, 1);
-    (1..=64).for_each(|operation| _ = rig.submit(operation, Access::Write, Span::secs(60)));
+    let mut harness = Harness::with_options(3, ClientOptions::default());
+    harness.start_session().written(0, 1, 1);
+    (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Span::secs(60)));
     let (mut answered, mut writes, mut keep_alives) = (2, 0, 0);
-    while rig.now < Time::ZERO + Span::secs(40) {
+    while harness.now < Time::ZERO + Span::secs(40) {
         answered += 1;
-        while rig.sent.len() <= answered {
-            rig.tick();
+        while harness.sent.len() <= answered {
+            harness.tick();
         }
-        match rig.sent[answered].clone() {
+        match harness.sent[answered].clone() {
             (EndpointId(0), ClientRequest { body: Body::Write { sequence, .. }, .. }) => {
                 writes += 1;
-                rig.refuse_write(0, sequence.0, BUSY);
+                harness.refuse_write(0, sequence.0, BUSY);
             }
             (EndpointId(0), ClientRequest { body: Body::KeepAlive { .. }, .. }) => {
                 keep_alives += 1;
-                rig.done(0);
+                harness.done(0);
             }
             other => panic!("{other:?}"),
         }
@@ -107,14 +109,15 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     // The total consists of the first attempts, one full token bucket, and two tokens a second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
-    assert!(!rig.script.contains("GaveUpSession"));
+    assert!(!harness.script.contains("GaveUpSession"));
 }
 
 #[test]
 fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
-    let mut rig = Harness::new(1);
-    rig.in_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
-    rig.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).pass(Span::secs(1)).check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
+    harness.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).advance_time(Span::secs(1)).check(
+        expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
         > submit o2 Write
@@ -130,15 +133,16 @@ fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
         > 1s pass
           (Retried { operation: OperationId(1), attempt: 3 })
           e0 <- write 1/0 #2 acked 1: p1
-    "#]]);
+    "#]],
+    );
 }
 
 #[test]
 fn lease_refresh_has_priority_over_other_writes() {
     let payload = Bytes::from_static(b"refresh");
-    let refresh = |rig: &mut Harness, operation| {
+    let refresh = |harness: &mut Harness, operation| {
         let (operation, payload) = (OperationId(operation), payload.clone());
-        rig.step(
+        harness.step(
             "refresh",
             ClientInput::Submit {
                 operation,
@@ -150,13 +154,13 @@ fn lease_refresh_has_priority_over_other_writes() {
             },
         );
     };
-    let mut rig = Harness::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
-    refresh(rig.in_session(), 1);
-    rig.written(0, 1, 1).written(0, 1, 2);
-    (2..200).for_each(|operation| _ = rig.write(operation));
-    assert!(rig.script.contains("o102 not done"), "the client's queue is full");
-    refresh(&mut rig, 200);
-    let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = rig.sent.last() else {
+    let mut harness = Harness::with_options(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
+    refresh(harness.start_session(), 1);
+    harness.written(0, 1, 1).written(0, 1, 2);
+    (2..200).for_each(|operation| _ = harness.write(operation));
+    assert!(harness.script.contains("o102 not done"), "the client's queue is full");
+    refresh(&mut harness, 200);
+    let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = harness.sent.last() else {
         panic!("no write")
     };
     assert_eq!((*sequence, sent), (Sequence(2 + 56 + 1), &payload));

@@ -5,10 +5,10 @@ use expect_test::expect;
 
 #[test]
 fn the_first_write_opens_a_session_and_a_read_needs_none() {
-    let mut rig = Harness::new(3);
-    rig.read(1).up(0).value(0, 1);
-    rig.write(2).registered(0, 1).written(0, 1, 1);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(3);
+    harness.read(1).up(0).answer_read(0, 1);
+    harness.write(2).registered(0, 1).written(0, 1, 1);
+    harness.check(expect![[r#"
         > submit o1 Read
           connect e0
         > e0 is up as n0
@@ -27,10 +27,10 @@ fn the_first_write_opens_a_session_and_a_read_needs_none() {
 
 #[test]
 fn writes_beyond_the_in_flight_limit_wait_and_acked_advances_without_gaps() {
-    let mut rig = Harness::new(1);
-    rig.in_session();
-    rig.write(1).write(2).written(0, 1, 2).written(0, 1, 1).write(3);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session();
+    harness.write(1).write(2).written(0, 1, 2).written(0, 1, 1).write(3);
+    harness.check(expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
         > submit o2 Write
@@ -46,22 +46,22 @@ fn writes_beyond_the_in_flight_limit_wait_and_acked_advances_without_gaps() {
 
 #[test]
 fn sixty_four_in_flight_complete_in_any_order() {
-    let mut rig = Harness::with(1, ClientOptions { in_flight_max: 64, operations_max: 65, ..options() });
-    rig.in_session();
+    let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 64, operations_max: 65, ..options() });
+    harness.start_session();
     for operation in 1..=64 {
-        rig.write(operation);
+        harness.write(operation);
     }
-    let sent = rig.script.matches("<- write").count();
+    let sent = harness.script.matches("<- write").count();
     assert_eq!(sent, 63, "o0 is in flight too, so the last has to wait");
     for sequence in (0..65).map(|step| step * 27 % 65 + 1).filter(|sequence| *sequence <= 64) {
-        rig.written(0, 1, sequence);
+        harness.written(0, 1, sequence);
     }
-    rig.written(0, 1, 65);
-    let done = (0..=64).filter(|operation| rig.script.contains(&format!("  o{operation} done"))).count();
-    assert_eq!((done, rig.client.outstanding()), (65, 0));
-    rig.script.clear();
-    rig.write(65);
-    rig.check(expect![[r#"
+    harness.written(0, 1, 65);
+    let done = (0..=64).filter(|operation| harness.script.contains(&format!("  o{operation} done"))).count();
+    assert_eq!((done, harness.client.outstanding()), (65, 0));
+    harness.script.clear();
+    harness.write(65);
+    harness.check(expect![[r#"
         > submit o65 Write
           e0 <- write 1/0 #66 acked 65: p65
     "#]]);
@@ -69,10 +69,10 @@ fn sixty_four_in_flight_complete_in_any_order() {
 
 #[test]
 fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
-    let mut rig = Harness::new(2);
-    rig.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer());
-    rig.registered(1, 2).registered(1, 3);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer());
+    harness.registered(1, 2).registered(1, 3);
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > e0 is up as n0
@@ -101,9 +101,9 @@ fn late_answer() -> ClientResponse {
 
 #[test]
 fn pending_registration_is_kept_for_later_writes() {
-    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(2), ..options() });
-    rig.submit(1, Access::Write, Span::secs(1)).up(0).wake().registered(0, 1).write(2);
-    rig.check(expect![[r#"
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(2), ..options() });
+    harness.submit(1, Access::Write, Span::secs(1)).up(0).wake().registered(0, 1).write(2);
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > e0 is up as n0
@@ -120,11 +120,11 @@ fn pending_registration_is_kept_for_later_writes() {
 
 #[test]
 fn writes_report_the_registration_refusal() {
-    let mut rig = Harness::new(1);
-    rig.submit(1, Access::Write, Span::millis(20)).up(0);
-    let registration = RequestKey::Tag(rig.session_request_tag(0));
-    rig.refuse(0, registration, Refusal::OVERLOADED).pass(Span::millis(20));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.submit(1, Access::Write, Span::millis(20)).up(0);
+    let registration = RequestKey::Tag(harness.session_request_tag(0));
+    harness.refuse(0, registration, Refusal::OVERLOADED).advance_time(Span::millis(20));
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > e0 is up as n0
@@ -137,11 +137,11 @@ fn writes_report_the_registration_refusal() {
 
 #[test]
 fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
-    let mut rig = Harness::with(1, ClientOptions { in_flight_max: 3, ..options() });
+    let mut harness = Harness::with_options(1, ClientOptions { in_flight_max: 3, ..options() });
     // o0 and o2 are sent, o1 is refused and waits, o3 is queued.
-    rig.in_session().write(1).write(2).write(3).refuse_write(0, 2, NOBODY_LEADS);
-    rig.refuse_write(0, 3, Refusal::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
-    rig.check(expect![[r#"
+    harness.start_session().write(1).write(2).write(3).refuse_write(0, 2, NO_LEADER);
+    harness.refuse_write(0, 3, Refusal::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
+    harness.check(expect![[r#"
         > submit o1 Write
           e0 <- write 1/0 #2 acked 0: p1
         > submit o2 Write
@@ -169,10 +169,10 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
 
 #[test]
 fn an_idle_session_is_kept_alive() {
-    let mut rig = Harness::new(1);
-    rig.in_session().written(0, 1, 1);
-    rig.wake().done(0).wake();
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().written(0, 1, 1);
+    harness.wake().done(0).wake();
+    harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > wake
@@ -181,33 +181,34 @@ fn an_idle_session_is_kept_alive() {
         > wake
           e0 <- keep alive 1/0 (5)
     "#]]);
-    assert_eq!(rig.now, Time::ZERO + Span::millis(19_800), "two keep-alive intervals of 33% of the lifetime");
+    assert_eq!(harness.now, Time::ZERO + Span::millis(19_800), "two keep-alive intervals of 33% of the lifetime");
 }
 
 #[test]
 fn a_write_replaces_a_keep_alive() {
-    let mut rig = Harness::new(1);
-    rig.in_session().written(0, 1, 1);
+    let mut harness = Harness::new(1);
+    harness.start_session().written(0, 1, 1);
     // A keep-alive is due by now, but the write comes first. The same holds for a session whose registration is
     // answered late.
-    rig.now = Time::ZERO + Span::millis(9_900);
-    rig.down(0)
+    harness.now = Time::ZERO + Span::millis(9_900);
+    harness
+        .down(0)
         .write(1)
         .wake()
         .up(0)
         .written(0, 1, 2)
-        .pass(Span::secs(60))
+        .advance_time(Span::secs(60))
         .write(2)
-        .pass(Span::millis(900))
+        .advance_time(Span::millis(900))
         .registered(0, 2);
-    assert!(!rig.script.contains("keep alive"), "{}", rig.script);
+    assert!(!harness.script.contains("keep alive"), "{}", harness.script);
 }
 
 #[test]
 fn session_without_keep_alive_is_not_reused() {
-    let mut rig = Harness::new(1);
-    rig.in_session().written(0, 1, 1).down(0).pass(Span::secs(29)).write(1).up(0);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().written(0, 1, 1).down(0).advance_time(Span::secs(29)).write(1).up(0);
+    harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > e0 is down
@@ -222,11 +223,11 @@ fn session_without_keep_alive_is_not_reused() {
 
 #[test]
 fn a_session_that_may_have_expired_takes_no_new_writes() {
-    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
-    rig.submit(0, Access::Write, Span::secs(40)).up(0).registered(0, 1).pass(Span::secs(29));
-    rig.submit(1, Access::Write, Span::secs(60));
-    rig.pass(Span::secs(11)).registered(0, 2);
-    rig.check(expect![[r#"
+    let mut harness = Harness::with_options(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
+    harness.submit(0, Access::Write, Span::secs(40)).up(0).registered(0, 1).advance_time(Span::secs(29));
+    harness.submit(1, Access::Write, Span::secs(60));
+    harness.advance_time(Span::secs(11)).registered(0, 2);
+    harness.check(expect![[r#"
         > submit o0 Write
           connect e0
         > e0 is up as n0
@@ -248,13 +249,13 @@ fn a_session_that_may_have_expired_takes_no_new_writes() {
 
 #[test]
 fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
-    let mut rig = Harness::new(1);
-    rig.in_session().written(0, 1, 1).wake();
-    let keep_alive = RequestKey::Tag(rig.session_request_tag(0));
-    rig.refuse(0, keep_alive, Refusal::Expired);
-    assert_eq!(rig.client.deadline(), None);
-    rig.write(1);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().written(0, 1, 1).wake();
+    let keep_alive = RequestKey::Tag(harness.session_request_tag(0));
+    harness.refuse(0, keep_alive, Refusal::Expired);
+    assert_eq!(harness.client.deadline(), None);
+    harness.write(1);
+    harness.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > wake
@@ -268,9 +269,9 @@ fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
 
 #[test]
 fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
-    let mut rig = Harness::new(1);
-    rig.in_session().close().write(1).written(0, 1, 1).done(0).write(2).up(0);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().close().write(1).written(0, 1, 1).done(0).write(2).up(0);
+    harness.check(expect![[r#"
         > close
         > submit o1 Write
           o1 not done: the client is closing
@@ -286,14 +287,14 @@ fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
           (Ignored(NotConnected))
           disconnect e0
     "#]]);
-    assert_eq!(rig.client.deadline(), None);
+    assert_eq!(harness.client.deadline(), None);
 }
 
 #[test]
 fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
-    let mut rig = Harness::new(1);
-    rig.in_session().close().pass(Span::secs(5));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.start_session().close().advance_time(Span::secs(5));
+    harness.check(expect![[r#"
         > close
         > 5s pass
           (TimedOut { endpoint: EndpointId(0) })
@@ -302,7 +303,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           closed
     "#]]);
     let mut unanswered = Harness::new(1);
-    unanswered.in_session().written(0, 1, 1).close().pass(Span::secs(5));
+    unanswered.start_session().written(0, 1, 1).close().advance_time(Span::secs(5));
     unanswered.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
@@ -323,9 +324,9 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
 
 #[test]
 fn a_full_client_and_an_oversized_request_are_refused_before_anything_is_sent() {
-    let mut rig = Harness::with(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
-    rig.write(1).read(2).read(3).pass(Span::secs(20)).write(10);
-    rig.check(expect![[r#"
+    let mut harness = Harness::with_options(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
+    harness.write(1).read(2).read(3).advance_time(Span::secs(20)).write(10);
+    harness.check(expect![[r#"
         > submit o1 Write
           connect e0
         > submit o2 Read
@@ -359,11 +360,11 @@ fn invalid_options_are_reported_by_name() {
 
 #[test]
 fn f19_the_first_write_of_every_session_is_number_one() {
-    let mut rig = Harness::new(1);
-    rig.write(0).up(0).registered(0, 1).written(0, 1, 0).written(0, 1, 1);
+    let mut harness = Harness::new(1);
+    harness.write(0).up(0).registered(0, 1).written(0, 1, 0).written(0, 1, 1);
     // The session is lost, and the next one starts with the same sequence number.
-    rig.write(1).refuse_write(0, 2, Refusal::Expired).write(2).registered(0, 5).written(0, 5, 1);
-    rig.check(expect![[r#"
+    harness.write(1).refuse_write(0, 2, Refusal::Expired).write(2).registered(0, 5).written(0, 5, 1);
+    harness.check(expect![[r#"
         > submit o0 Write
           connect e0
         > e0 is up as n0
@@ -393,12 +394,12 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 #[test]
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
     let mut previous_run = Harness::new(1);
-    previous_run.in_session().check(expect![""]);
+    previous_run.start_session().check(expect![""]);
     // The next run of the client has the same seed, tags and numbers, and remembers nothing. Answers to the previous
-    // run might still arrive, but they name the old session.
-    let mut rig = Harness::new(1);
-    rig.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
-    rig.check(expect![[r#"
+    // run might still arrive, but they refer to the old session.
+    let mut harness = Harness::new(1);
+    harness.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
+    harness.check(expect![[r#"
         > submit o9 Write
           connect e0
         > e0 is up as n0

@@ -1,7 +1,7 @@
 //! Tests of watches: one unbroken stream of events across connections and members.
 
 use super::*;
-use crate::client::{WatchId, watches::PING_TIMEOUTS};
+use crate::client::{WatchId, watches::PING_INTERVAL_FACTOR};
 use expect_test::expect;
 
 impl Harness {
@@ -21,7 +21,7 @@ impl Harness {
     }
 
     fn watch_tag(&self, endpoint: usize, watch: u64) -> u64 {
-        self.last(endpoint, |request| match request {
+        self.last_tag(endpoint, |request| match request {
             ClientRequest { tag, body: Body::Watch { payload, .. }, .. } if *payload == format!("k{watch}") => {
                 Some(*tag)
             }
@@ -43,15 +43,15 @@ impl Harness {
 
 #[test]
 fn watch_resumes_at_another_member_from_its_revision() {
-    let mut rig = Harness::new(2);
-    rig.watch(1, 5).up(0).events(0, 1, (5, 5), "").events(0, 1, (5, 9), "abc").down(0).reach(1).events(
+    let mut harness = Harness::new(2);
+    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "").events(0, 1, (5, 9), "abc").down(0).await_and_accept(1).events(
         1,
         1,
         (9, 12),
         "d",
     );
-    rig.refuse_watch(1, 1, NOBODY_LEADS).reach(0);
-    rig.check(expect![[r#"
+    harness.refuse_watch(1, 1, NO_LEADER).await_and_accept(0);
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -80,11 +80,11 @@ fn watch_resumes_at_another_member_from_its_revision() {
 
 #[test]
 fn a_watch_ends_only_if_no_member_can_serve_it() {
-    let mut rig = Harness::new(1);
-    rig.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::OVERLOADED).wake();
-    rig.refuse_watch(0, 1, Refusal::Compacted { oldest: Revision(8) });
-    rig.watch(2, 1).close();
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::OVERLOADED).wake();
+    harness.refuse_watch(0, 1, Refusal::Compacted { oldest: Revision(8) });
+    harness.watch(2, 1).close();
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -106,11 +106,11 @@ fn a_watch_ends_only_if_no_member_can_serve_it() {
 
 #[test]
 fn cancelled_watch_reports_nothing() {
-    let mut rig = Harness::new(1);
-    rig.watch(1, 5).up(0).unwatch(1).events(0, 1, (5, 9), "late").unwatch(1);
-    let tag = rig.watch_tag(0, 1);
-    rig.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (9, 10), "later still");
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.watch(1, 5).up(0).unwatch(1).events(0, 1, (5, 9), "late").unwatch(1);
+    let tag = harness.watch_tag(0, 1);
+    harness.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (9, 10), "later still");
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -127,11 +127,11 @@ fn cancelled_watch_reports_nothing() {
 
 #[test]
 fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
-    let mut rig = Harness::with(1, ClientOptions { watch_credit: 100, ..options() });
+    let mut harness = Harness::with_options(1, ClientOptions { watch_credit: 100, ..options() });
     let text = "x".repeat(60);
-    rig.watch(1, 5).up(0).events(0, 1, (5, 6), &text).consume(1, 40).consume(1, 1000).events(0, 1, (6, 7), &text);
-    rig.down(0).reach(0).consume(1, 60);
-    rig.check(expect![[r#"
+    harness.watch(1, 5).up(0).events(0, 1, (5, 6), &text).consume(1, 40).consume(1, 1000).events(0, 1, (6, 7), &text);
+    harness.down(0).await_and_accept(0).consume(1, 60);
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -155,12 +155,12 @@ fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
 
 #[test]
 fn a_dead_connection_with_only_watches_is_noticed() {
-    let mut rig = Harness::new(2);
-    rig.watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    let start = rig.now;
-    rig.reach(1);
-    assert!(rig.now.since(start) <= options().try_timeout.times(PING_TIMEOUTS + 2));
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "");
+    let start = harness.now;
+    harness.await_and_accept(1);
+    assert!(harness.now.since(start) <= options().try_timeout.times(PING_INTERVAL_FACTOR + 2));
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -182,10 +182,10 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 
 #[test]
 fn watches_stay_when_operations_move_to_the_leader() {
-    let mut rig = Harness::new(2);
-    rig.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    rig.read(1).refuse_read(0, 1, leader_is(1)).up(1).value(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
+    harness.read(1).refuse_read(0, 1, leader_is(1)).up(1).answer_read(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -211,10 +211,10 @@ fn watches_stay_when_operations_move_to_the_leader() {
 
 #[test]
 fn watch_restarts_at_the_gap_after_a_lost_response() {
-    let mut rig = Harness::new(1);
-    rig.watch(1, 5).up(0).events(0, 1, (5, 6), "a").events(0, 1, (8, 9), "c").events(0, 1, (6, 9), "bc");
-    rig.events(0, 1, (6, 9), "bc again");
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(1);
+    harness.watch(1, 5).up(0).events(0, 1, (5, 6), "a").events(0, 1, (8, 9), "c").events(0, 1, (6, 9), "bc");
+    harness.events(0, 1, (6, 9), "bc again");
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0
@@ -233,10 +233,10 @@ fn watch_restarts_at_the_gap_after_a_lost_response() {
 
 #[test]
 fn revision_fragments_are_joined_and_dropped_on_disconnect() {
-    let mut rig = Harness::new(2);
-    rig.watch(1, 5).up(0).events(0, 1, (5, 5), "a").down(0).reach(1);
-    rig.events(1, 1, (5, 5), "a").events(1, 1, (5, 5), "bb").events(1, 1, (5, 5), "").events(1, 1, (5, 6), "c");
-    rig.check(expect![[r#"
+    let mut harness = Harness::new(2);
+    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "a").down(0).await_and_accept(1);
+    harness.events(1, 1, (5, 5), "a").events(1, 1, (5, 5), "bb").events(1, 1, (5, 5), "").events(1, 1, (5, 6), "c");
+    harness.check(expect![[r#"
         > watch w1 from 5
           connect e0
         > e0 is up as n0

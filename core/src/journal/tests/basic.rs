@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     ids::Epoch,
-    journal::{Entered, Fact, RecoveredEntry, facts},
+    journal::{EnteredEpoch, Fact, RecoveredEntry, facts},
 };
 
 fn index_of(entry: &RecoveredEntry) -> u64 {
@@ -13,7 +13,7 @@ fn index_of(entry: &RecoveredEntry) -> u64 {
 #[test]
 fn written_records_are_read_back() {
     let options = options(64, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     assert_eq!(harness.recovered.entries, []);
     harness.append(accepted(1, 1));
     harness.append(accepted(1, 2));
@@ -26,7 +26,7 @@ fn written_records_are_read_back() {
     assert!(harness.journal.covers(ticket));
     assert_eq!(harness.journal.backlog(), 0);
     harness.append(commit_index(1));
-    harness.idle();
+    harness.run_until_idle();
 
     for incarnation in 2..6 {
         harness = harness.reopen(&options);
@@ -46,7 +46,7 @@ fn written_records_are_read_back() {
 #[test]
 fn promises_are_durable_when_their_ticket_is() {
     let options = options(64, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(7));
     let first = harness.journal.ticket();
     harness.flush();
@@ -63,7 +63,7 @@ fn promises_are_durable_when_their_ticket_is() {
 #[test]
 fn a_log_of_many_segments_is_read_back() {
     let options = options(4, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     for index in 1..100 {
         harness.append(accepted(1 + index / 10, index));
         if index % 3 == 0 {
@@ -71,7 +71,7 @@ fn a_log_of_many_segments_is_read_back() {
         }
     }
     harness.append(Record::Accepted { view: view(20), index: Index(100), batch: batch(7, 50_000) });
-    harness.rounds([accepted(20, 101)]);
+    harness.append_in_rounds([accepted(20, 101)]);
     assert!(harness.disk.files.len() > 25, "{} files", harness.disk.files.len());
     let harness = harness.reopen(&options).reopen(&options);
     assert_eq!(harness.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), (1..=101).collect::<Vec<_>>());
@@ -81,9 +81,9 @@ fn a_log_of_many_segments_is_read_back() {
 #[test]
 fn facts_are_parsed_from_the_bytes_of_a_write() {
     let options = options(64, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1)]);
-    harness.now = harness.now + options.seal_busy();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
+    harness.now = harness.now + options.seal_delay_under_load();
     let large = batch(5, 5000);
     harness.append(Record::Accepted { view: view(1), index: Index(2), batch: large.clone() });
     harness.append(commit_index(1));
@@ -116,8 +116,12 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
     harness.flush();
     assert!(harness.pending.is_empty() && harness.journal.deadline().is_none());
     assert_eq!(harness.journal.identity().promised, view(3));
-    let entered =
-        Entered { first: Index(9), draft: ConfigurationDraft::default(), disks: vec![DiskNonce(1)], is_removed: false };
+    let entered = EnteredEpoch {
+        first: Index(9),
+        draft: ConfigurationDraft::default(),
+        disks: vec![DiskNonce(1)],
+        is_removed: false,
+    };
     harness.journal.enter(View::first_of(Epoch(1)), entered);
     assert!(harness.journal.covers(harness.journal.ticket()));
     assert_eq!(Harness::open(harness.disk, &options).recovered.entries, []);
@@ -127,15 +131,15 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
 #[test]
 fn the_format_is_that_of_version_8() {
     let options = options(8, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
-    harness.rounds([
+    harness.append_in_rounds([
         accepted(2, 1),
         commit_index(1),
         Record::Committed { index: Index(2), batch: batch(3, 9) },
         Record::Whole,
     ]);
-    harness.idle();
+    harness.run_until_idle();
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();

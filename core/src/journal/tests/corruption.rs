@@ -4,11 +4,12 @@
 
 use super::{
     super::{
-        record::{Header, RECORD_MAGIC, SLOT},
+        record::{Header, RECORD_MAGIC, SLOT_BYTES},
         segment::{data_offset, slot_offset},
     },
     crash::{
-        Act, Cached, Grain, continue_snapshot, half_seal_interval, rolling_work, rounds_of_work, work_on_used_segments,
+        Action, CachedDisk, Granularity, basic_workload, continue_snapshot, half_seal_interval, rollover_workload,
+        segment_reuse_workload,
     },
     damage::check_recovered,
     *,
@@ -18,19 +19,19 @@ use super::{
 struct Run {
     journal: Journal,
     recovered: Recovered,
-    disk: Cached,
+    disk: CachedDisk,
     pending: VecDeque<Output>,
     now: Time,
 }
 
 impl Run {
-    fn open(disk: Cached, options: &JournalOptions) -> Run {
-        let (journal, recovered) = open(&mut disk.seen(), options).unwrap_or_else(|error| panic!("{error}"));
+    fn open(disk: CachedDisk, options: &JournalOptions) -> Run {
+        let (journal, recovered) = open(&mut disk.visible_files(), options).unwrap_or_else(|error| panic!("{error}"));
         Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1) }
     }
 
     /// Performs the next small step. Returns false if there is none.
-    fn step(&mut self, acts: &mut impl Iterator<Item = Act>) -> bool {
+    fn step(&mut self, actions: &mut impl Iterator<Item = Action>) -> bool {
         let mut out = Vec::new();
         if let Some(Output::Disk { op, action }) = self.pending.pop_front() {
             self.disk.complete(&action);
@@ -40,15 +41,15 @@ impl Run {
         } else if self.journal.wants_block() {
             continue_snapshot(&mut self.journal, &mut out);
         } else {
-            match acts.next() {
+            match actions.next() {
                 None => return false,
-                Some(Act::Snapshot(index)) => self.journal.draft_snapshot(index, index.0, 64, &mut out),
-                Some(Act::Append(records)) => {
+                Some(Action::Snapshot(index)) => self.journal.draft_snapshot(index, index.0, 64, &mut out),
+                Some(Action::Append(records)) => {
                     self.now = self.now + half_seal_interval(&self.journal.options);
                     records.into_iter().for_each(|record| self.journal.append(record));
                 }
-                Some(Act::Promise(view)) => self.journal.promise(view),
-                Some(Act::Idle) => {
+                Some(Action::Promise(view)) => self.journal.promise(view),
+                Some(Action::Idle) => {
                     self.now = self.journal.deadline().expect("the journal has deferred work");
                     self.journal.wake(self.now, &mut out);
                 }
@@ -73,8 +74,9 @@ fn record_headers(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
     chain
 }
 
-fn batches_appended_by(acts: &[Act]) -> Vec<(Index, Batch)> {
-    let records = acts.iter().flat_map(|act| if let Act::Append(records) = act { records.clone() } else { vec![] });
+fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
+    let records =
+        actions.iter().flat_map(|action| if let Action::Append(records) = action { records.clone() } else { vec![] });
     let batches = records.filter_map(|record| match record {
         Record::Accepted { index, batch, .. } | Record::Committed { index, batch } => Some((index, batch)),
         Record::CommitIndex { .. } | Record::Whole => None,
@@ -82,15 +84,15 @@ fn batches_appended_by(acts: &[Act]) -> Vec<(Index, Batch)> {
     batches.collect()
 }
 
-/// Crashes at every point of `acts`, reopens, and cuts the power as soon as the new incarnation may send messages. Then
-/// each record in turn is corrupted, with its slot intact or blank.
-fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usize) {
-    let written = batches_appended_by(acts);
+/// Crashes at every point of `actions`, reopens, and cuts the power as soon as the new incarnation may send messages.
+/// Then each record in turn is corrupted, with its slot intact or blank.
+fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
+    let written = batches_appended_by(actions);
     let (mut identified, mut lost) = (0, 0);
-    let mut incarnation = Run::open(Cached::formatted(), options);
-    let mut remaining_acts = acts.iter().cloned();
+    let mut incarnation = Run::open(CachedDisk::formatted(), options);
+    let mut remaining_actions = actions.iter().cloned();
     loop {
-        for crash in incarnation.disk.crashes(&incarnation.pending, grain) {
+        for crash in incarnation.disk.crashes(&incarnation.pending, granularity) {
             let mut next = Run::open(crash, options);
             while !next.journal.ready() {
                 next.step(&mut core::iter::empty());
@@ -108,7 +110,7 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
                     assert!(!found.loss, "its slot identifies {header:?}");
                     identified += usize::from(found != clean);
 
-                    corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT]);
+                    corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT_BYTES]);
                     let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?} and its slot");
@@ -116,7 +118,7 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
                 }
             }
         }
-        if !incarnation.step(&mut remaining_acts) {
+        if !incarnation.step(&mut remaining_actions) {
             return (identified, lost);
         }
     }
@@ -124,21 +126,21 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
 
 #[test]
 fn acknowledged_records_are_never_lost_silently() {
-    let grain = Grain { parts: 1, free: 2 };
-    let (identified, lost) = explore(&options(32, 4096), &rounds_of_work(1), grain);
+    let granularity = Granularity { atoms_per_record: 1, independent_atoms: 2 };
+    let (identified, lost) = explore(&options(32, 4096), &basic_workload(1), granularity);
     assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }
 
 #[test]
 fn acknowledged_records_in_several_segments_are_never_lost_silently() {
-    let grain = Grain { parts: 1, free: 1 };
-    let (identified, lost) = explore(&options(4, 4096), &rolling_work(1), grain);
+    let granularity = Granularity { atoms_per_record: 1, independent_atoms: 1 };
+    let (identified, lost) = explore(&options(4, 4096), &rollover_workload(1), granularity);
     assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }
 
 #[test]
 fn acknowledged_records_in_reused_segments_are_never_lost_silently() {
-    let grain = Grain { parts: 1, free: 1 };
-    let (identified, lost) = explore(&options(4, 4096), &work_on_used_segments(), grain);
+    let granularity = Granularity { atoms_per_record: 1, independent_atoms: 1 };
+    let (identified, lost) = explore(&options(4, 4096), &segment_reuse_workload(), granularity);
     assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }

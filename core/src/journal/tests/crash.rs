@@ -3,19 +3,16 @@
 //! every acknowledged one, and report neither unknown records nor losses, because nothing is corrupt.
 
 use super::*;
-use crate::{
-    ids::OpId,
-    journal::{Recovered, Ticket},
-};
+use crate::journal::{Recovered, Ticket};
 
 /// A disk behind a page cache.
 #[derive(Clone)]
-pub(super) struct Cached {
+pub(super) struct CachedDisk {
     pub(super) durable: Disk,
     /// Written and not synced, oldest first.
     dirty: Vec<Atom>,
     /// Written, but the sync failed: readable, not on the disk, and not persisted by any later sync.
-    stranded: Vec<Atom>,
+    failed_sync_atoms: Vec<Atom>,
 }
 
 /// A piece of a write that reaches the disk entirely or not at all.
@@ -28,27 +25,27 @@ struct Atom {
 
 /// How finely writes are torn.
 #[derive(Clone, Copy)]
-pub(super) struct Grain {
+pub(super) struct Granularity {
     /// Number of atoms into which a record, slot or block is torn.
-    pub(super) parts: usize,
+    pub(super) atoms_per_record: usize,
     /// How many atoms at the start of an operation are lost or kept independently. The remaining atoms share the fate
     /// of the last independent one.
-    pub(super) free: usize,
+    pub(super) independent_atoms: usize,
 }
 
-impl Cached {
-    pub(super) fn formatted() -> Cached {
-        Cached::after_power_loss(Disk::formatted())
+impl CachedDisk {
+    pub(super) fn formatted() -> CachedDisk {
+        CachedDisk::after_power_loss(Disk::formatted())
     }
 
-    fn after_power_loss(durable: Disk) -> Cached {
-        Cached { durable, dirty: Vec::new(), stranded: Vec::new() }
+    fn after_power_loss(durable: Disk) -> CachedDisk {
+        CachedDisk { durable, dirty: Vec::new(), failed_sync_atoms: Vec::new() }
     }
 
     /// The files as a process sees them.
-    pub(super) fn seen(&self) -> Disk {
+    pub(super) fn visible_files(&self) -> Disk {
         let mut disk = self.durable.clone();
-        let cached = self.stranded.iter().chain(&self.dirty);
+        let cached = self.failed_sync_atoms.iter().chain(&self.dirty);
         cached.for_each(|atom| disk.write(atom.file, atom.offset, &atom.bytes));
         disk
     }
@@ -67,11 +64,11 @@ impl Cached {
         }
         self.durable.perform(action);
         // Rewritten ranges become readable again.
-        self.stranded.retain(|atom| !atom.is_covered_by(action));
+        self.failed_sync_atoms.retain(|atom| !atom.is_covered_by(action));
     }
 
     /// All disk states that a crash may leave while `pending` operations are in progress.
-    pub(super) fn crashes(&self, pending: &VecDeque<Output>, grain: Grain) -> Vec<Cached> {
+    pub(super) fn crashes(&self, pending: &VecDeque<Output>, granularity: Granularity) -> Vec<CachedDisk> {
         let mut states = Vec::new();
         for progress in 0..3 {
             let mut base = self.clone();
@@ -81,27 +78,27 @@ impl Cached {
                 match action {
                     DiskAction::Create { file, size, head } => base.create_partly(*file, *size, head, progress),
                     DiskAction::Reuse { file, old, head } => base.reuse_partly(*file, *old, head, progress),
-                    DiskAction::Write { file, writes } => atoms.extend(torn(*file, writes, grain)),
+                    DiskAction::Write { file, writes } => atoms.extend(split_into_atoms(*file, writes, granularity)),
                     DiskAction::Remove { file } if progress > 0 => {
                         base.dirty.retain(|atom| atom.file != *file);
-                        base.stranded.retain(|atom| atom.file != *file);
+                        base.failed_sync_atoms.retain(|atom| atom.file != *file);
                         base.durable.perform(action);
                     }
                     DiskAction::Remove { .. } => {}
                     DiskAction::Read { .. } => unreachable!("nothing is read"),
                 }
             }
-            for kept in subsets(atoms.len(), grain.free) {
+            for kept in subsets(atoms.len(), granularity.independent_atoms) {
                 let mut process_crash = base.clone();
                 process_crash.dirty.extend(kept_atoms(&atoms, &kept));
                 states.push(process_crash);
             }
             let mut failed_sync = base.clone();
-            failed_sync.stranded.extend(atoms.iter().cloned());
+            failed_sync.failed_sync_atoms.extend(atoms.iter().cloned());
             states.push(failed_sync);
             let unsynced: Vec<Atom> = base.dirty.iter().cloned().chain(atoms).collect();
-            for kept in subsets(unsynced.len(), grain.free) {
-                let mut power_loss = Cached::after_power_loss(base.durable.clone());
+            for kept in subsets(unsynced.len(), granularity.independent_atoms) {
+                let mut power_loss = CachedDisk::after_power_loss(base.durable.clone());
                 for atom in kept_atoms(&unsynced, &kept) {
                     power_loss.durable.write(atom.file, atom.offset, &atom.bytes);
                 }
@@ -127,7 +124,7 @@ impl Cached {
             _ => (size, head.clone()),
         };
         self.dirty.retain(|atom| atom.file != file);
-        self.stranded.retain(|atom| atom.file != file);
+        self.failed_sync_atoms.retain(|atom| atom.file != file);
         self.durable.perform(&DiskAction::Create { file, size, head });
     }
 
@@ -139,7 +136,7 @@ impl Cached {
             _ => head.clone(),
         };
         self.dirty.retain(|atom| atom.file != file && atom.file != old);
-        self.stranded.retain(|atom| atom.file != file && atom.file != old);
+        self.failed_sync_atoms.retain(|atom| atom.file != file && atom.file != old);
         self.durable.perform(&DiskAction::Reuse { file, old, head });
     }
 }
@@ -160,7 +157,7 @@ impl Atom {
 }
 
 /// Tears a write between its records, slots and blocks, and within them.
-fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
+fn split_into_atoms(file: FileId, writes: &[(u64, Bytes)], granularity: Granularity) -> Vec<Atom> {
     let mut atoms = Vec::new();
     for (offset, bytes) in writes {
         let is_boundary = |at: &usize| {
@@ -171,8 +168,9 @@ fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
         for (position, start) in starts.iter().enumerate() {
             let end = starts.get(position + 1).copied().unwrap_or(bytes.len());
             let length = end - start;
-            for part in 0..grain.parts {
-                let range = start + length * part / grain.parts..start + length * (part + 1) / grain.parts;
+            for part in 0..granularity.atoms_per_record {
+                let range = start + length * part / granularity.atoms_per_record
+                    ..start + length * (part + 1) / granularity.atoms_per_record;
                 atoms.push(Atom { file, offset: offset + range.start as u64, bytes: bytes.slice(range) });
             }
         }
@@ -180,11 +178,13 @@ fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
     atoms
 }
 
-/// All subsets of the first `free` of `count` atoms. The remaining atoms are included whenever the last free atom is.
-fn subsets(count: usize, free: usize) -> Vec<Vec<bool>> {
-    let free = free.min(count);
-    let subset = |bits: usize| (0..count).map(|atom| bits >> atom.min(free.saturating_sub(1)) & 1 == 1).collect();
-    (0..1 << free).map(subset).collect()
+/// All subsets of `count` atoms in which only the first `independent_atoms` vary independently. The remaining atoms are
+/// included whenever the last independent atom is.
+fn subsets(count: usize, independent_atoms: usize) -> Vec<Vec<bool>> {
+    let independent_atoms = independent_atoms.min(count);
+    let subset =
+        |bits: usize| (0..count).map(|atom| bits >> atom.min(independent_atoms.saturating_sub(1)) & 1 == 1).collect();
+    (0..1 << independent_atoms).map(subset).collect()
 }
 
 fn kept_atoms(atoms: &[Atom], kept: &[bool]) -> Vec<Atom> {
@@ -193,7 +193,7 @@ fn kept_atoms(atoms: &[Atom], kept: &[bool]) -> Vec<Atom> {
 
 /// One action of a node in a loop iteration.
 #[derive(Clone)]
-pub(super) enum Act {
+pub(super) enum Action {
     Append(Vec<Record>),
     Promise(View),
     Idle,
@@ -203,7 +203,7 @@ pub(super) enum Act {
 
 /// The time between loop iterations, chosen so that the slots of two rounds are written with the third.
 pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
-    Span(options.seal_busy().0.div_ceil(2))
+    Span(options.seal_delay_under_load().0.div_ceil(2))
 }
 
 /// Writes the next of the snapshot's three blocks, or seals the snapshot after the last one.
@@ -221,13 +221,13 @@ struct History {
     /// All records, in the order in which they were appended.
     records: Vec<Record>,
     /// Number of acknowledged records.
-    vouched: usize,
+    acknowledged: usize,
     promised: View,
-    wanted: View,
+    requested_promise: View,
     incarnation: u64,
-    /// The index at which a snapshot was started, and the index of the last valid snapshot.
-    drafted: Index,
-    based: Index,
+    /// The index of the last snapshot that was started.
+    started_snapshot: Index,
+    sealed_snapshot: Index,
 }
 
 /// The recovered state that an undamaged journal with exactly these records must have.
@@ -255,7 +255,7 @@ fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     (entries, last_committed)
 }
 
-fn is_state_of(recovered: &Recovered, records: &[Record]) -> bool {
+fn matches_model(recovered: &Recovered, records: &[Record]) -> bool {
     let (mut entries, commit_index) = model(records);
     entries = entries.split_off(&recovered.base.next());
     recovered.commit_index == commit_index.max(recovered.base)
@@ -269,32 +269,32 @@ impl History {
     fn new() -> Self {
         Self {
             records: Vec::new(),
-            vouched: 0,
+            acknowledged: 0,
             promised: View::ZERO,
-            wanted: View::ZERO,
+            requested_promise: View::ZERO,
             incarnation: 0,
-            drafted: Index::ZERO,
-            based: Index::ZERO,
+            started_snapshot: Index::ZERO,
+            sealed_snapshot: Index::ZERO,
         }
     }
 
     /// Compares the recovered state with the history, and drops from the history what the crash has lost.
-    fn reopened(&mut self, recovered: &Recovered) {
+    fn check_after_reopen(&mut self, recovered: &Recovered) {
         assert!(!recovered.loss, "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
-        assert!(self.based <= recovered.base && recovered.base <= self.drafted, "{recovered:?}");
+        assert!(self.sealed_snapshot <= recovered.base && recovered.base <= self.started_snapshot, "{recovered:?}");
         let snapshot = recovered.snapshot.map_or(Index::ZERO, |seal| seal.index);
         assert_eq!(snapshot, recovered.base, "the snapshot at the log's base is readable");
         let prefix =
-            (self.vouched..=self.records.len()).find(|length| is_state_of(recovered, &self.records[..*length]));
+            (self.acknowledged..=self.records.len()).find(|length| matches_model(recovered, &self.records[..*length]));
         let Some(prefix) = prefix else {
-            panic!("{recovered:#?}\nis no prefix of {:?} beyond {}", self.records, self.vouched)
+            panic!("{recovered:#?}\nis not a prefix of {:?} with at least {} records", self.records, self.acknowledged)
         };
         self.records.truncate(prefix);
         let promised = recovered.identity.promised;
-        assert!(self.promised <= promised && promised <= self.wanted, "{promised} is not what was promised");
+        assert!(self.promised <= promised && promised <= self.requested_promise, "{promised} is not what was promised");
         assert!(recovered.identity.incarnation.0 > self.incarnation, "two incarnations have the same number");
-        self.wanted = promised;
+        self.requested_promise = promised;
     }
 }
 
@@ -302,66 +302,66 @@ impl History {
 struct Explorer {
     options: JournalOptions,
     /// The actions of each incarnation. All but the last one crash.
-    incarnations: Vec<(Vec<Act>, Grain)>,
-    opened: usize,
+    incarnations: Vec<(Vec<Action>, Granularity)>,
+    open_count: usize,
     /// Number of segment files that were reused.
-    reused: usize,
+    reuse_count: usize,
 }
 
 impl Explorer {
-    fn explore(options: &JournalOptions, incarnations: Vec<(Vec<Act>, Grain)>) -> usize {
-        Self::explore_all(options, incarnations).opened
+    fn explore(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> usize {
+        Self::explore_all(options, incarnations).open_count
     }
 
-    fn explore_all(options: &JournalOptions, incarnations: Vec<(Vec<Act>, Grain)>) -> Explorer {
-        let mut explorer = Explorer { options: options.clone(), incarnations, opened: 0, reused: 0 };
-        explorer.incarnation(0, Cached::formatted(), History::new());
+    fn explore_all(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> Explorer {
+        let mut explorer = Explorer { options: options.clone(), incarnations, open_count: 0, reuse_count: 0 };
+        explorer.incarnation(0, CachedDisk::formatted(), History::new());
         explorer
     }
 
-    fn incarnation(&mut self, number: usize, mut disk: Cached, mut history: History) {
-        self.opened += 1;
-        let (mut journal, recovered) = open(&mut disk.seen(), &self.options).unwrap_or_else(|error| panic!("{error}"));
-        history.reopened(&recovered);
-        let Some((acts, grain)) = self.incarnations.get(number).cloned() else { return };
-        let mut acts = acts.into_iter();
+    fn incarnation(&mut self, number: usize, mut disk: CachedDisk, mut history: History) {
+        self.open_count += 1;
+        let (mut journal, recovered) =
+            open(&mut disk.visible_files(), &self.options).unwrap_or_else(|error| panic!("{error}"));
+        history.check_after_reopen(&recovered);
+        let Some((actions, granularity)) = self.incarnations.get(number).cloned() else { return };
+        let mut actions = actions.into_iter();
         let mut pending = VecDeque::new();
         let mut tickets: VecDeque<(Ticket, usize, View)> = VecDeque::new();
         let mut now = Time(1);
         loop {
-            for crash in disk.crashes(&pending, grain) {
+            for crash in disk.crashes(&pending, granularity) {
                 self.incarnation(number + 1, crash, history.clone());
             }
             let mut out = Vec::new();
             if let Some(Output::Disk { op, action }) = pending.pop_front() {
-                let op: OpId = op;
                 disk.complete(&action);
-                self.reused += usize::from(matches!(action, DiskAction::Reuse { .. }));
+                self.reuse_count += usize::from(matches!(action, DiskAction::Reuse { .. }));
                 assert_eq!(journal.complete(now, op, DiskResult::Done, &mut out), Ok(true));
             } else if journal.wants_flush() {
                 journal.flush(now, &mut out);
             } else if journal.wants_block() {
                 continue_snapshot(&mut journal, &mut out);
             } else {
-                match acts.next() {
-                    Some(Act::Snapshot(index)) => {
-                        history.drafted = index;
+                match actions.next() {
+                    Some(Action::Snapshot(index)) => {
+                        history.started_snapshot = index;
                         journal.draft_snapshot(index, index.0, 64, &mut out);
                     }
-                    Some(Act::Append(records)) => {
+                    Some(Action::Append(records)) => {
                         now = now + half_seal_interval(&self.options);
                         records.into_iter().for_each(|record| {
                             history.records.push(record.clone());
                             journal.append(record);
                         });
-                        tickets.push_back((journal.ticket(), history.records.len(), history.wanted));
+                        tickets.push_back((journal.ticket(), history.records.len(), history.requested_promise));
                     }
-                    Some(Act::Promise(view)) => {
+                    Some(Action::Promise(view)) => {
                         journal.promise(view);
-                        history.wanted = history.wanted.max(view);
-                        tickets.push_back((journal.ticket(), history.records.len(), history.wanted));
+                        history.requested_promise = history.requested_promise.max(view);
+                        tickets.push_back((journal.ticket(), history.records.len(), history.requested_promise));
                     }
-                    Some(Act::Idle) => {
+                    Some(Action::Idle) => {
                         now = journal.deadline().expect("the journal has deferred work");
                         journal.wake(now, &mut out);
                     }
@@ -372,13 +372,13 @@ impl Explorer {
             if journal.ready() && history.incarnation != recovered.identity.incarnation.0 {
                 history.incarnation = recovered.identity.incarnation.0;
                 // From now on the node sends messages based on what it recovered.
-                history.vouched = history.vouched.max(recovered_length(&recovered, &history));
+                history.acknowledged = history.acknowledged.max(recovered_length(&recovered, &history));
                 history.promised = recovered.identity.promised;
             }
-            history.based = journal.take_sealed().map_or(history.based, |seal| seal.index);
+            history.sealed_snapshot = journal.take_sealed().map_or(history.sealed_snapshot, |seal| seal.index);
             while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
                 let (_, records, promised) = tickets.pop_front().expect("the queue is not empty");
-                history.vouched = history.vouched.max(acknowledged_count(&history.records[..records]));
+                history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..records]));
                 history.promised = history.promised.max(promised);
             }
         }
@@ -387,9 +387,9 @@ impl Explorer {
 
 /// Number of records in the history that were recovered, not counting those added by this incarnation.
 fn recovered_length(recovered: &Recovered, history: &History) -> usize {
-    let length =
-        (history.vouched..=history.records.len()).find(|length| is_state_of(recovered, &history.records[..*length]));
-    length.expect("`History::reopened` has checked this")
+    let length = (history.acknowledged..=history.records.len())
+        .find(|length| matches_model(recovered, &history.records[..*length]));
+    length.expect("`History::check_after_reopen` has checked this")
 }
 
 /// Number of records that get acknowledged: all except trailing commit index records.
@@ -397,110 +397,132 @@ fn acknowledged_count(records: &[Record]) -> usize {
     records.iter().rposition(|record| !matches!(record, Record::CommitIndex { .. })).map_or(0, |last| last + 1)
 }
 
-pub(super) fn rounds_of_work(first: u64) -> Vec<Act> {
+pub(super) fn basic_workload(first: u64) -> Vec<Action> {
     vec![
-        Act::Append(vec![accepted(first, 1), accepted(first, 2)]),
-        Act::Append(vec![accepted(first, 3), commit_index(1)]),
-        Act::Promise(view(first + 1)),
-        Act::Append(vec![commit_index(2), accepted(first + 1, 4)]),
-        Act::Idle,
-        Act::Append(vec![accepted(first + 1, 5)]),
+        Action::Append(vec![accepted(first, 1), accepted(first, 2)]),
+        Action::Append(vec![accepted(first, 3), commit_index(1)]),
+        Action::Promise(view(first + 1)),
+        Action::Append(vec![commit_index(2), accepted(first + 1, 4)]),
+        Action::Idle,
+        Action::Append(vec![accepted(first + 1, 5)]),
     ]
 }
 
 #[test]
 fn any_part_of_a_write_may_survive_a_crash() {
-    let fine = Grain { parts: 3, free: 9 };
-    let opened = Explorer::explore(&options(32, 4 << 10), vec![(rounds_of_work(1), fine)]);
-    assert!(opened > 3000, "{opened}");
+    let fine = Granularity { atoms_per_record: 3, independent_atoms: 9 };
+    let open_count = Explorer::explore(&options(32, 4 << 10), vec![(basic_workload(1), fine)]);
+    assert!(open_count > 3000, "{open_count}");
 }
 
 #[test]
 fn recovery_survives_a_second_crash() {
-    let coarse = Grain { parts: 1, free: 4 };
-    let incarnations = vec![(rounds_of_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
-    let opened = Explorer::explore(&options(32, 4 << 10), incarnations);
-    assert!(opened > 10_000, "{opened}");
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 4 };
+    let incarnations = vec![(basic_workload(1), coarse), (vec![Action::Append(vec![accepted(9, 1)])], coarse)];
+    let open_count = Explorer::explore(&options(32, 4 << 10), incarnations);
+    assert!(open_count > 10_000, "{open_count}");
 }
 
 #[test]
 fn recovery_survives_repeated_crashes() {
-    let coarse = Grain { parts: 1, free: 2 };
-    let first = (rounds_of_work(1)[..2].to_vec(), Grain { parts: 1, free: 1 });
-    let opened = Explorer::explore(&options(32, 4 << 10), vec![first, (vec![], coarse), (vec![], coarse)]);
-    assert!(opened > 5000, "{opened}");
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
+    let first = (basic_workload(1)[..2].to_vec(), Granularity { atoms_per_record: 1, independent_atoms: 1 });
+    let open_count = Explorer::explore(&options(32, 4 << 10), vec![first, (vec![], coarse), (vec![], coarse)]);
+    assert!(open_count > 5000, "{open_count}");
 }
 
 /// A workload for segments of four records: every other round needs a new segment.
-pub(super) fn rolling_work(first: u64) -> Vec<Act> {
+pub(super) fn rollover_workload(first: u64) -> Vec<Action> {
     vec![
-        Act::Append(vec![accepted(first, 1), accepted(first, 2), accepted(first, 3)]),
-        Act::Append(vec![accepted(first, 4), commit_index(2), accepted(first, 5), accepted(first, 6)]),
-        Act::Promise(view(first + 1)),
-        Act::Append((7..14).map(|index| accepted(first + 1, index)).collect()),
-        Act::Idle,
-        Act::Append(vec![Record::Committed { index: Index(14), batch: batch(14, 6000) }]),
+        Action::Append(vec![accepted(first, 1), accepted(first, 2), accepted(first, 3)]),
+        Action::Append(vec![accepted(first, 4), commit_index(2), accepted(first, 5), accepted(first, 6)]),
+        Action::Promise(view(first + 1)),
+        Action::Append((7..14).map(|index| accepted(first + 1, index)).collect()),
+        Action::Idle,
+        Action::Append(vec![Record::Committed { index: Index(14), batch: batch(14, 6000) }]),
     ]
 }
 
 #[test]
 fn segment_rollover_survives_a_crash_at_every_operation() {
-    let fine = Grain { parts: 2, free: 6 };
-    let opened = Explorer::explore(&options(4, 4 << 10), vec![(rolling_work(1), fine)]);
-    assert!(opened > 2000, "{opened}");
-    let coarse = Grain { parts: 1, free: 2 };
-    let incarnations = vec![(rolling_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
-    let opened = Explorer::explore(&options(4, 4 << 10), incarnations);
-    assert!(opened > 5000, "{opened}");
+    let fine = Granularity { atoms_per_record: 2, independent_atoms: 6 };
+    let open_count = Explorer::explore(&options(4, 4 << 10), vec![(rollover_workload(1), fine)]);
+    assert!(open_count > 2000, "{open_count}");
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
+    let incarnations = vec![(rollover_workload(1), coarse), (vec![Action::Append(vec![accepted(9, 1)])], coarse)];
+    let open_count = Explorer::explore(&options(4, 4 << 10), incarnations);
+    assert!(open_count > 5000, "{open_count}");
 }
 
 #[test]
 fn sealing_eagerly_survives_the_same_crashes() {
-    let fine = Grain { parts: 1, free: 6 };
+    let fine = Granularity { atoms_per_record: 1, independent_atoms: 6 };
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4 << 10) };
-    let mut work = rounds_of_work(1);
-    work.retain(|act| !matches!(act, Act::Idle));
-    let opened = Explorer::explore(&eager, vec![(work.clone(), fine), (work, Grain { parts: 1, free: 1 })]);
-    assert!(opened > 5000, "{opened}");
+    let mut workload = basic_workload(1);
+    workload.retain(|action| !matches!(action, Action::Idle));
+    let open_count = Explorer::explore(
+        &eager,
+        vec![(workload.clone(), fine), (workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })],
+    );
+    assert!(open_count > 5000, "{open_count}");
 }
 
 /// Two snapshots over segments of four records. Records are written while a snapshot is being written.
 #[test]
 fn snapshot_and_log_survive_a_crash_at_every_operation() {
-    let mut work = rolling_work(1);
-    work.insert(2, Act::Snapshot(Index(5)));
-    work.extend([Act::Snapshot(Index(13)), Act::Append(vec![accepted(9, 15), commit_index(14)]), Act::Idle]);
-    let fine = Grain { parts: 2, free: 5 };
-    let opened = Explorer::explore(&options(4, 4 << 10), vec![(work.clone(), fine)]);
-    assert!(opened > 2000, "{opened}");
-    let coarse = Grain { parts: 1, free: 2 };
-    let second_work = vec![Act::Append(vec![accepted(10, 16)]), Act::Snapshot(Index(15))];
-    let opened =
-        Explorer::explore(&options(4, 4 << 10), vec![(work, coarse), (second_work, Grain { parts: 1, free: 1 })]);
-    assert!(opened > 5000, "{opened}");
+    let mut workload = rollover_workload(1);
+    workload.insert(2, Action::Snapshot(Index(5)));
+    workload.extend([
+        Action::Snapshot(Index(13)),
+        Action::Append(vec![accepted(9, 15), commit_index(14)]),
+        Action::Idle,
+    ]);
+    let fine = Granularity { atoms_per_record: 2, independent_atoms: 5 };
+    let open_count = Explorer::explore(&options(4, 4 << 10), vec![(workload.clone(), fine)]);
+    assert!(open_count > 2000, "{open_count}");
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
+    let second_workload = vec![Action::Append(vec![accepted(10, 16)]), Action::Snapshot(Index(15))];
+    let open_count = Explorer::explore(
+        &options(4, 4 << 10),
+        vec![(workload, coarse), (second_workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })],
+    );
+    assert!(open_count > 5000, "{open_count}");
 }
 
-fn append(indexes: core::ops::Range<u64>) -> Act {
-    Act::Append(indexes.map(|index| accepted(1, index)).collect())
+fn append(indexes: core::ops::Range<u64>) -> Action {
+    Action::Append(indexes.map(|index| accepted(1, index)).collect())
 }
 
 /// A workload for segments of four records. Four segments reuse the file of an earlier segment.
-pub(super) fn work_on_used_segments() -> Vec<Act> {
-    let mut work = vec![append(1..4), append(4..10), Act::Append(vec![commit_index(9)]), Act::Snapshot(Index(9))];
-    work.extend([append(10..13), append(13..16), Act::Idle, append(16..17), Act::Append(vec![commit_index(16)])]);
-    work.extend([Act::Snapshot(Index(16)), append(17..21), append(21..22), append(22..24)]);
-    work
+pub(super) fn segment_reuse_workload() -> Vec<Action> {
+    let mut workload =
+        vec![append(1..4), append(4..10), Action::Append(vec![commit_index(9)]), Action::Snapshot(Index(9))];
+    workload.extend([
+        append(10..13),
+        append(13..16),
+        Action::Idle,
+        append(16..17),
+        Action::Append(vec![commit_index(16)]),
+    ]);
+    workload.extend([Action::Snapshot(Index(16)), append(17..21), append(21..22), append(22..24)]);
+    workload
 }
 
 #[test]
 fn a_reused_segment_yields_no_old_records() {
-    let work = work_on_used_segments();
-    let fine = Grain { parts: 2, free: 5 };
-    let explored = Explorer::explore_all(&options(4, 4 << 10), vec![(work.clone(), fine)]);
-    assert!(explored.opened > 2000 && explored.reused == 4, "{} {}", explored.opened, explored.reused);
-    let coarse = Grain { parts: 1, free: 2 };
-    let second_work = vec![append(24..30), Act::Snapshot(Index(20)), append(30..36)];
-    let incarnations = vec![(work, coarse), (second_work, Grain { parts: 1, free: 1 })];
+    let workload = segment_reuse_workload();
+    let fine = Granularity { atoms_per_record: 2, independent_atoms: 5 };
+    let explored = Explorer::explore_all(&options(4, 4 << 10), vec![(workload.clone(), fine)]);
+    assert!(
+        explored.open_count > 2000 && explored.reuse_count == 4,
+        "{} {}",
+        explored.open_count,
+        explored.reuse_count
+    );
+    let coarse = Granularity { atoms_per_record: 1, independent_atoms: 2 };
+    let second_workload = vec![append(24..30), Action::Snapshot(Index(20)), append(30..36)];
+    let incarnations =
+        vec![(workload, coarse), (second_workload, Granularity { atoms_per_record: 1, independent_atoms: 1 })];
     let explored = Explorer::explore_all(&options(4, 4 << 10), incarnations);
-    assert!(explored.opened > 5000, "{}", explored.opened);
+    assert!(explored.open_count > 5000, "{}", explored.open_count);
 }

@@ -9,7 +9,7 @@ use super::*;
 enum Damage {
     Flip { file: FileId, offset: u64, bits: u8 },
     Fill { file: FileId, offset: u64, length: u64, byte: u8 },
-    Latent { file: FileId, offset: u64, length: u64 },
+    Unreadable { file: FileId, offset: u64, length: u64 },
     Truncated { file: FileId, length: u64 },
     Missing { file: FileId },
 }
@@ -23,7 +23,9 @@ impl Disk {
                 let end = content.len().min((offset + length) as usize);
                 content[*offset as usize..end].fill(*byte);
             }
-            Damage::Latent { file, offset, length } => self.latent.push((*file, *offset, offset + length)),
+            Damage::Unreadable { file, offset, length } => {
+                self.unreadable_ranges.push((*file, *offset, offset + length))
+            }
             Damage::Truncated { file, length } => self.content(file).truncate(*length as usize),
             Damage::Missing { file } => {
                 self.files.remove(file);
@@ -47,20 +49,20 @@ impl Disk {
 }
 
 /// A directory with all kinds of content: several segments and incarnations, records of every kind, everything sealed.
-fn rich_disk(options: &JournalOptions) -> Harness {
-    let mut harness = Harness::running(Disk::formatted(), options);
+fn populated_disk(options: &JournalOptions) -> Harness {
+    let mut harness = Harness::open_until_ready(Disk::formatted(), options);
     harness.journal.promise(view(5));
-    harness.rounds((1..8).map(|index| accepted(1, index)));
-    harness.rounds([commit_index(3), accepted(2, 5), accepted(2, 6)]);
-    harness.idle();
+    harness.append_in_rounds((1..8).map(|index| accepted(1, index)));
+    harness.append_in_rounds([commit_index(3), accepted(2, 5), accepted(2, 6)]);
+    harness.run_until_idle();
     let mut harness = harness.reopen(options);
     harness.append(accepted(3, 6));
     harness.append(accepted(3, 7));
-    harness.rounds([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
+    harness.append_in_rounds([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
     harness.append(accepted(3, 9));
-    harness.rounds([commit_index(6), accepted(5, 8)]);
-    harness.rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
-    harness.idle();
+    harness.append_in_rounds([commit_index(6), accepted(5, 8)]);
+    harness.append_in_rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
+    harness.run_until_idle();
     assert!(harness.disk.files.len() > 4);
     harness
 }
@@ -73,17 +75,17 @@ pub(super) fn check_recovered(
     damaged: &Recovered,
 ) -> Result<(), &'static str> {
     let ensure = |holds: bool, rule| if holds { Ok(()) } else { Err(rule) };
-    ensure(damaged.identity == clean.identity, "the identity outlives any one damage")?;
+    ensure(damaged.identity == clean.identity, "the identity survives any single fault")?;
     ensure(damaged.divergence.is_none(), "no divergence")?;
-    ensure(damaged.commit_index <= clean.commit_index, "the commit index is true")?;
+    ensure(damaged.commit_index <= clean.commit_index, "the commit index does not grow")?;
     ensure(damaged.commit_index == clean.commit_index || damaged.loss, "a commit index is not lost silently")?;
     for entry in &damaged.entries {
         let was_written = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
-        ensure(entry.accepted.as_ref().is_none_or(was_written), "no batch out of thin air")?;
+        ensure(entry.accepted.as_ref().is_none_or(was_written), "every recovered batch was written")?;
         let digest_was_written = |unknown: Unknown| {
             written.iter().any(|(index, batch)| *index == entry.index && batch.digest() == unknown.digest)
         };
-        ensure(entry.unknown.is_none_or(digest_was_written), "no name out of thin air")?;
+        ensure(entry.unknown.is_none_or(digest_was_written), "every recovered digest belongs to a written batch")?;
     }
     for original in &clean.entries {
         let (view, batch) = original.accepted.clone().expect("undamaged");
@@ -105,17 +107,17 @@ pub(super) fn check_recovered(
 }
 
 /// An undamaged directory.
-struct Subject {
+struct Fixture {
     options: JournalOptions,
     disk: Disk,
     clean: Recovered,
     written: Vec<(Index, Batch)>,
 }
 
-impl Subject {
+impl Fixture {
     fn new() -> Self {
         let options = options(8, 4 << 10);
-        let Harness { disk, written, .. } = rich_disk(&options);
+        let Harness { disk, written, .. } = populated_disk(&options);
         let clean = Harness::open(disk.clone(), &options).recovered;
         assert!(clean.entries.iter().all(|entry| entry.accepted.is_some() && entry.unknown.is_none()));
         Self { options, disk, clean, written }
@@ -125,7 +127,7 @@ impl Subject {
     fn check(&self, damages: &[Damage]) -> bool {
         let mut disk = self.disk.clone();
         damages.iter().for_each(|damage| disk.damage(damage));
-        let first = Harness::running(disk, &self.options);
+        let first = Harness::open_until_ready(disk, &self.options);
         if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
             panic!("{rule}: {damages:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
         }
@@ -138,35 +140,35 @@ impl Subject {
 
 #[test]
 fn any_flipped_bit_is_noticed_or_without_effect() {
-    let subject = Subject::new();
+    let fixture = Fixture::new();
     let mut noticed = 0;
-    for (position, (file, offset)) in subject.disk.significant_bytes().into_iter().enumerate() {
+    for (position, (file, offset)) in fixture.disk.significant_bytes().into_iter().enumerate() {
         let damage = Damage::Flip { file, offset, bits: 1 << (position % 8) };
-        noticed += usize::from(subject.check(&[damage]));
+        noticed += usize::from(fixture.check(&[damage]));
     }
     assert!(noticed > 500, "{noticed}");
 }
 
 #[test]
 fn two_flipped_bits_are_noticed_too() {
-    let subject = Subject::new();
-    let bytes = subject.disk.significant_bytes();
+    let fixture = Fixture::new();
+    let bytes = fixture.disk.significant_bytes();
     let mut noticed = 0;
     for pair in 0..3000_usize {
         let damages = [pair * 7919, pair * 104_729 + 5].map(|position| {
             let (file, offset) = bytes[position % bytes.len()];
             Damage::Flip { file, offset, bits: 1 << (position % 8) }
         });
-        noticed += usize::from(subject.check(&damages));
+        noticed += usize::from(fixture.check(&damages));
     }
     assert!(noticed > 500, "{noticed}");
 }
 
 #[test]
 fn damaged_blocks_of_any_size_are_detected() {
-    let subject = Subject::new();
+    let fixture = Fixture::new();
     let mut noticed = 0;
-    for (file, content) in &subject.disk.files {
+    for (file, content) in &fixture.disk.files {
         for length in [8, 96, 512, 4096, 1 << 20] {
             for offset in (0..content.len() as u64).step_by(length.clamp(72, 4096)) {
                 let (file, length) = (*file, length as u64);
@@ -179,16 +181,16 @@ fn damaged_blocks_of_any_size_are_detected() {
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {
-                    damages.push(Damage::Latent { file, offset, length });
+                    damages.push(Damage::Unreadable { file, offset, length });
                     damages.push(Damage::Truncated { file, length: offset });
                 }
                 for damage in damages {
-                    noticed += usize::from(subject.check(&[damage]));
+                    noticed += usize::from(fixture.check(&[damage]));
                 }
             }
         }
         if *file != FileId::Identity {
-            noticed += usize::from(subject.check(&[Damage::Missing { file: *file }]));
+            noticed += usize::from(fixture.check(&[Damage::Missing { file: *file }]));
         }
     }
     assert!(noticed > 500, "{noticed}");

@@ -11,7 +11,7 @@ const SNAPSHOT_FILE: FileId = FileId::Snapshot(1);
 impl Harness {
     /// Fails the oldest pending operation with `error`.
     fn fail(&mut self, error: DiskError) -> Result<Vec<Output>, Fault> {
-        let Some(Output::Disk { op, .. }) = self.pending.pop_front() else { panic!("nothing is under way") };
+        let Some(Output::Disk { op, .. }) = self.pending.pop_front() else { panic!("no operation is pending") };
         let mut out = Vec::new();
         self.journal.complete(self.now, op, DiskResult::Failed(error), &mut out).map(|is_journal_op| {
             assert!(is_journal_op);
@@ -44,7 +44,7 @@ fn pending_file(harness: &Harness) -> Option<FileId> {
 
 /// A journal that is about to create its second segment.
 fn half_full() -> Harness {
-    let mut harness = Harness::running(Disk::formatted(), &options(8, 64 << 10));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
     harness.append(accepted(1, 1));
     harness.settle();
     for index in 2.. {
@@ -94,9 +94,9 @@ fn records_wait_for_a_segment_until_disk_has_space() {
 #[test]
 fn snapshot_is_abandoned_on_full_disk_and_retried() {
     for blocks in 0..2 {
-        let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
-        harness.rounds([accepted(1, 1)]);
-        harness.idle();
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
+        harness.append_in_rounds([accepted(1, 1)]);
+        harness.run_until_idle();
         harness.draft_snapshot(1);
         for _ in 0..blocks {
             harness.step();
@@ -112,17 +112,17 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
         );
         harness.pending.extend(out);
         harness.settle();
-        assert!(harness.journal.take_lost_draft() && !harness.journal.take_lost_draft());
-        assert!(harness.journal.drafting().is_none() && !harness.journal.keeps_snapshots());
+        assert!(harness.journal.take_abandoned_draft() && !harness.journal.take_abandoned_draft());
+        assert!(harness.journal.draft_index().is_none() && !harness.journal.can_write_snapshots());
         harness.wake();
-        assert!(harness.journal.keeps_snapshots() && harness.journal.deadline().is_none());
+        assert!(harness.journal.can_write_snapshots() && harness.journal.deadline().is_none());
     }
 }
 
 #[test]
 fn a_full_disk_makes_the_journal_delete_spare_segments() {
-    let mut harness = Harness::running(Disk::formatted(), &options(4, 64 << 10));
-    harness.rounds((1..=10).map(|index| accepted(1, index)));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(4, 64 << 10));
+    harness.append_in_rounds((1..=10).map(|index| accepted(1, index)));
     harness.snapshot(8);
     let segments =
         |harness: &Harness| harness.disk.files.keys().filter(|file| matches!(file, FileId::Segment(_))).count();
@@ -132,23 +132,23 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
     harness.settle();
     assert_eq!(segments(&harness), 3);
-    harness.idle();
-    harness.rounds((11..=14).map(|index| accepted(1, index)));
+    harness.run_until_idle();
+    harness.append_in_rounds((11..=14).map(|index| accepted(1, index)));
     assert!(harness.disk.files.contains_key(&FileId::Segment(5)));
-    assert_eq!(harness.made, 4, "an old file was reused as the fifth segment");
+    assert_eq!(harness.segments_created, 4, "an old file was reused as the fifth segment");
 }
 
 #[test]
 fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
-    let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.draft_and_abandon();
     assert!(harness.fail(DiskError::Full).is_ok());
-    assert!(!harness.journal.take_lost_draft());
+    assert!(!harness.journal.take_abandoned_draft());
 }
 
 #[test]
 fn removal_on_full_disk_is_retried() {
-    let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.draft_and_abandon();
     harness.step();
     assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
@@ -177,24 +177,24 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
 }
 
 #[test]
-fn journal_is_behind_while_many_bytes_wait_for_a_full_disk() {
+fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
     let mut harness = half_full();
     harness.fail(DiskError::Full).unwrap();
-    assert!(!harness.journal.is_behind());
+    assert!(!harness.journal.is_backlogged());
     for index in 20..90 {
         harness.append(Record::Accepted { view: view(1), index: Index(index), batch: batch(1, 1 << 20) });
     }
     harness.settle();
-    assert!(harness.journal.is_behind());
+    assert!(harness.journal.is_backlogged());
     harness.wake();
     harness.settle();
-    assert!(!harness.journal.is_behind());
+    assert!(!harness.journal.is_backlogged());
 }
 
 #[test]
 fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_is_space() {
-    let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
-    harness.rounds([accepted(1, 1)]);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
+    harness.append_in_rounds([accepted(1, 1)]);
     let mut harness = Harness::open(harness.disk, &options(32, 64 << 10));
     harness.append(accepted(1, 2));
     let ticket = harness.journal.ticket();
@@ -220,7 +220,7 @@ fn every_other_disk_error_stops_the_member() {
     let fault = |error| Err(Fault::Disk { file: FileId::Segment(2), error });
     assert_eq!(half_full().fail(DiskError::Io), fault(DiskError::Io));
     assert_eq!(half_full().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));
-    let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.append(accepted(1, 1));
     harness.flush();
     assert_eq!(harness.fail(DiskError::Full), Err(Fault::Disk { file: FileId::Segment(1), error: DiskError::Full }));

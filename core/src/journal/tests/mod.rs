@@ -33,7 +33,7 @@ use bytes::Bytes;
 struct Disk {
     files: BTreeMap<FileId, Rc<Vec<u8>>>,
     /// Ranges whose reads fail.
-    latent: Vec<(FileId, u64, u64)>,
+    unreadable_ranges: Vec<(FileId, u64, u64)>,
 }
 
 impl ReadDisk for Disk {
@@ -43,7 +43,7 @@ impl ReadDisk for Disk {
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
         let end = offset + length as u64;
-        if self.latent.iter().any(|(bad, from, to)| *bad == file && *from < end && offset < *to) {
+        if self.unreadable_ranges.iter().any(|(bad, from, to)| *bad == file && *from < end && offset < *to) {
             return Err(DiskError::Io);
         }
         let bytes = self.files.get(&file).ok_or(DiskError::Io)?;
@@ -128,17 +128,25 @@ struct Harness {
     /// Every batch ever appended, with its index.
     written: Vec<(Index, Batch)>,
     /// Number of segment files created in this incarnation, not counting reused ones.
-    made: usize,
+    segments_created: usize,
 }
 
 impl Harness {
     fn open(mut disk: Disk, options: &JournalOptions) -> Harness {
         let (journal, recovered) = open(&mut disk, options).unwrap_or_else(|error| panic!("{error}"));
-        Harness { journal, recovered, disk, now: Time(1), pending: VecDeque::new(), written: Vec::new(), made: 0 }
+        Harness {
+            journal,
+            recovered,
+            disk,
+            now: Time(1),
+            pending: VecDeque::new(),
+            written: Vec::new(),
+            segments_created: 0,
+        }
     }
 
     /// Opens the journal and performs its disk operations until it is ready.
-    fn running(disk: Disk, options: &JournalOptions) -> Harness {
+    fn open_until_ready(disk: Disk, options: &JournalOptions) -> Harness {
         let mut harness = Harness::open(disk, options);
         harness.settle();
         assert!(harness.journal.ready());
@@ -154,7 +162,7 @@ impl Harness {
     /// Performs the oldest pending operation and reports its completion. Returns false if there is none.
     fn step(&mut self) -> bool {
         let Some(Output::Disk { op, action }) = self.pending.pop_front() else { return false };
-        self.made += usize::from(matches!(action, DiskAction::Create { file: FileId::Segment(_), .. }));
+        self.segments_created += usize::from(matches!(action, DiskAction::Create { file: FileId::Segment(_), .. }));
         self.disk.perform(&action);
         let mut out = Vec::new();
         assert_eq!(self.journal.complete(self.now, op, DiskResult::Done, &mut out), Ok(true));
@@ -174,7 +182,7 @@ impl Harness {
     }
 
     /// Advances the clock from deadline to deadline, until the journal has no deferred work.
-    fn idle(&mut self) {
+    fn run_until_idle(&mut self) {
         while let Some(due) = self.journal.deadline() {
             self.now = self.now.max(due);
             let mut out = Vec::new();
@@ -193,9 +201,9 @@ impl Harness {
 
     /// Appends these records, each in its own round. The rounds are far enough apart that each writes the slots of the
     /// previous one.
-    fn rounds(&mut self, records: impl IntoIterator<Item = Record>) {
+    fn append_in_rounds(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
-            self.now = self.now + self.journal.options.seal_busy();
+            self.now = self.now + self.journal.options.seal_delay_under_load();
             self.append(record);
             self.settle();
         }
@@ -218,7 +226,7 @@ impl Harness {
 
     /// Reopens the same directory after a clean shutdown.
     fn reopen(self, options: &JournalOptions) -> Harness {
-        Harness { written: self.written, ..Harness::running(self.disk, options) }
+        Harness { written: self.written, ..Harness::open_until_ready(self.disk, options) }
     }
 }
 

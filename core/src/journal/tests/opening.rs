@@ -2,7 +2,7 @@
 //! messages.
 
 use super::{
-    super::{block::BLOCK, damaged_slots, identity_of},
+    super::{block::BLOCK_BYTES, damaged_slots, identity_of},
     *,
 };
 use crate::ids::{ClusterId, OpId};
@@ -14,7 +14,7 @@ const SLOTS: usize = 6;
 /// The disk before an identity update that promises view 5, the writes of that update, and the journal's options.
 fn identity_update() -> (Disk, Vec<DiskAction>, JournalOptions) {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
     harness.settle();
     let before = harness.disk.clone();
@@ -43,7 +43,7 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
         writes[..writes_done].iter().for_each(|action| base.perform(action));
         // Each slot being written is old, new, or torn at one of these bytes.
         let under_way: &[(u64, Bytes)] = writes.get(writes_done).map_or(&[], slots_of);
-        let tears = [0, 5, 14, 40, 70, BLOCK];
+        let tears = [0, 5, 14, 40, 70, BLOCK_BYTES];
         for state in 0..tears.len().pow(under_way.len() as u32) {
             let mut torn = base.clone();
             for (position, (offset, bytes)) in under_way.iter().enumerate() {
@@ -53,7 +53,7 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
             for corrupt_slot in 0..=SLOTS {
                 let mut disk = torn.clone();
                 if corrupt_slot < SLOTS {
-                    disk.write(FileId::Identity, (corrupt_slot * BLOCK) as u64 + 30, &[0xEE; 20]);
+                    disk.write(FileId::Identity, (corrupt_slot * BLOCK_BYTES) as u64 + 30, &[0xEE; 20]);
                 }
                 let (_, recovered) = open(&mut disk, &options).unwrap();
                 let promised = recovered.identity.promised;
@@ -75,7 +75,7 @@ fn identity_needs_two_matching_slots() {
     for damage_mask in 0..1_u32 << SLOTS {
         let mut damaged = disk.clone();
         for slot in (0..SLOTS).filter(|slot| damage_mask >> slot & 1 == 1) {
-            damaged.write(FileId::Identity, (slot * BLOCK) as u64, &[0; BLOCK]);
+            damaged.write(FileId::Identity, (slot * BLOCK_BYTES) as u64, &[0; BLOCK_BYTES]);
         }
         let left = SLOTS - damage_mask.count_ones() as usize;
         match open(&mut damaged, &options) {
@@ -116,11 +116,11 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
 #[test]
 fn promise_is_recovered_from_log_if_identity_is_outdated() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old = harness.disk.files[&FileId::Identity].clone();
     harness.journal.promise(view(7));
-    harness.rounds([accepted(7, 1)]);
-    harness.idle();
+    harness.append_in_rounds([accepted(7, 1)]);
+    harness.run_until_idle();
     harness.disk.files.insert(FileId::Identity, old);
     for offset in [0, super::super::segment::slot_offset(0), super::super::segment::data_offset(32)] {
         let mut disk = harness.disk.clone();
@@ -132,7 +132,7 @@ fn promise_is_recovered_from_log_if_identity_is_outdated() {
 #[test]
 fn bootstrap_survives_restart() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let nonces: Vec<DiskNonce> = (0..16).map(|member| DiskNonce(u128::MAX - member)).collect();
     harness.journal.record_bootstrap(ClusterId(77), nonces.clone());
     let ticket = harness.journal.ticket();
@@ -147,7 +147,7 @@ fn differing_slot_is_damage_unless_update_was_interrupted() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
     let damage = |slots: &[usize]| {
         let mut image = image.clone();
-        slots.iter().for_each(|slot| image[slot * BLOCK + 100] ^= 1 + *slot as u8);
+        slots.iter().for_each(|slot| image[slot * BLOCK_BYTES + 100] ^= 1 + *slot as u8);
         damaged_slots(&image)
     };
     assert!(damage(&[]).is_empty());
@@ -156,7 +156,7 @@ fn differing_slot_is_damage_unless_update_was_interrupted() {
 }
 
 #[test]
-fn a_failed_write_is_a_fault_that_names_the_file() {
+fn a_failed_write_is_a_fault_with_the_file_name() {
     let options = options(32, 4096);
     let error = || DiskResult::Failed(DiskError::Io);
     let mut harness = Harness::open(Disk::formatted(), &options);
@@ -184,21 +184,21 @@ fn a_failed_write_is_a_fault_that_names_the_file() {
 #[test]
 fn identity_opens_despite_unreadable_slots() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1)]);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
     for slot in [0, 2, 3, 5] {
-        harness.disk.latent.push((FileId::Identity, slot * 4096 + 512, slot * 4096 + 1024));
+        harness.disk.unreadable_ranges.push((FileId::Identity, slot * 4096 + 512, slot * 4096 + 1024));
     }
     assert!(open(&mut harness.disk, &options).is_ok(), "two equal slots are left");
-    harness.disk.latent.push((FileId::Identity, 4096, 4097));
+    harness.disk.unreadable_ranges.push((FileId::Identity, 4096, 4097));
     let error = open(&mut harness.disk, &options).map(|_| ()).unwrap_err();
     assert_eq!(error, JournalError::IdentityUnreadable { readable: 1 });
 }
 
 fn check_open_error(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1)]);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
     corrupt(&mut harness.disk);
     expected.assert_eq(&wrapped(&open(&mut harness.disk, &options).map(|_| ()).unwrap_err()));
 }
@@ -246,7 +246,7 @@ fn open_errors_state_cause_and_remedy() {
     );
     check_open_error(
         |disk| {
-            disk.write(FileId::Identity, 0, &[0; 5 * BLOCK]);
+            disk.write(FileId::Identity, 0, &[0; 5 * BLOCK_BYTES]);
         },
         expect![[r#"
             the identity file is damaged: 1 of its slots are readable and no two of them
@@ -254,19 +254,19 @@ fn open_errors_state_cause_and_remedy() {
             data. Check the disk; the others go on without this member"#]],
     );
     check_open_error(
-        |disk| disk.latent.push((FileId::Identity, 0, super::super::identity::FILE_BYTES)),
+        |disk| disk.unreadable_ranges.push((FileId::Identity, 0, super::super::identity::FILE_BYTES)),
         expect![[r#"
             the identity file cannot be read: input/output error. Check the disk; the
             member starts again once the file is readable"#]],
     );
     check_open_error(
-        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK]),
+        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
             identity has format 9, and this version of Ios reads format 8 only. Start the
             version of Ios that wrote it"#]],
     );
     check_open_error(
-        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK]),
+        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
             log/00000001.seg has format 9, and this version of Ios reads format 8 only.
             Start the version of Ios that wrote it"#]],
@@ -275,7 +275,7 @@ fn open_errors_state_cause_and_remedy() {
         |disk| {
             let mut other = Disk::default();
             format(NODE, DiskNonce(5), &configuration()).iter().for_each(|action| other.perform(action));
-            let other = Harness::running(other, &options(32, 4096)).disk;
+            let other = Harness::open_until_ready(other, &options(32, 4096)).disk;
             disk.files.insert(FileId::Segment(1), other.files[&FileId::Segment(1)].clone());
         },
         expect![[r#"

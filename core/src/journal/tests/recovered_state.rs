@@ -17,7 +17,7 @@ fn identity() -> Identity {
     Harness::open(Disk::formatted(), &options(32, 4096)).recovered.identity
 }
 
-fn item(record: Record) -> StoredRecord {
+fn intact(record: Record) -> StoredRecord {
     StoredRecord::Record(record)
 }
 
@@ -67,33 +67,33 @@ fn describe(recovered: &Recovered) -> String {
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let mut fold = Fold::default();
     fold.begin_incarnation((1, 0));
-    items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.take((1, ordinal), item));
+    items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.replay((1, ordinal), item));
     expected.assert_eq(&describe(&fold.finish(identity(), Index::ZERO)));
 }
 
 #[test]
 fn the_newer_acceptance_wins_and_a_committed_batch_is_never_replaced() {
     check(
-        [accepted(1, 1), accepted(2, 1), accepted(1, 2)].map(item),
+        [accepted(1, 1), accepted(2, 1), accepted(1, 2)].map(intact),
         expect![[r#"
             commit index 0
             1: 2001 in 2.n2
             2: 1002 in 1.n1"#]],
     );
     check(
-        [accepted(1, 1), committed(1, batch(7, 8)), accepted(3, 1)].map(item),
+        [accepted(1, 1), committed(1, batch(7, 8)), accepted(3, 1)].map(intact),
         expect![[r#"
             commit index 0
             1: 7 in 0.n0 committed"#]],
     );
     check(
-        [committed(1, batch(7, 8)), committed(1, batch(8, 8))].map(item),
+        [committed(1, batch(7, 8)), committed(1, batch(8, 8))].map(intact),
         expect![[r#"
             commit index 0, divergence at 1
             1: 7 in 0.n0 committed"#]],
     );
     check(
-        [accepted(1, 1), commit_index(1), committed(1, batch(8, 8)), commit_index(1)].map(item),
+        [accepted(1, 1), commit_index(1), committed(1, batch(8, 8)), commit_index(1)].map(intact),
         expect![[r#"
             commit index 1, divergence at 1
             1: 1001 in 1.n1 committed"#]],
@@ -103,26 +103,32 @@ fn the_newer_acceptance_wins_and_a_committed_batch_is_never_replaced() {
 #[test]
 fn a_commit_index_record_commits_the_records_before_it() {
     check(
-        [accepted(1, 1), accepted(1, 2), commit_index(1), accepted(2, 1)].map(item),
+        [accepted(1, 1), accepted(1, 2), commit_index(1), accepted(2, 1)].map(intact),
         expect![[r#"
             commit index 1
             1: 1001 in 1.n1 committed
             2: 1002 in 1.n1"#]],
     );
     check(
-        [commit_index(2), accepted(1, 1)].map(item),
+        [commit_index(2), accepted(1, 1)].map(intact),
         expect![[r#"
             commit index 2
             1: 1001 in 1.n1"#]],
     );
     check(
-        [item(accepted(1, 1)), unknown(2, 1, false), item(commit_index(1))],
+        [intact(accepted(1, 1)), unknown(2, 1, false), intact(commit_index(1))],
         expect![[r#"
             commit index 1
             1: 1001 in 1.n1 unknown in 2.n2 committed"#]],
     );
     check(
-        [item(accepted(1, 1)), StoredRecord::Loss, item(commit_index(1)), item(accepted(1, 2)), item(commit_index(2))],
+        [
+            intact(accepted(1, 1)),
+            StoredRecord::Loss,
+            intact(commit_index(1)),
+            intact(accepted(1, 2)),
+            intact(commit_index(2)),
+        ],
         expect![[r#"
             commit index 2, loss
             1: 1001 in 1.n1 uncertain
@@ -133,24 +139,24 @@ fn a_commit_index_record_commits_the_records_before_it() {
 #[test]
 fn unknown_record_hides_older_records_unless_digest_matches() {
     check(
-        [item(accepted(1, 1)), unknown(2, 1, false)],
+        [intact(accepted(1, 1)), unknown(2, 1, false)],
         expect![[r#"
             commit index 0
             1: 1001 in 1.n1 unknown in 2.n2"#]],
     );
     check(
-        [item(accepted(1, 1)), unknown_of(2, 1, batch(1001, 8), false)],
+        [intact(accepted(1, 1)), unknown_of(2, 1, batch(1001, 8), false)],
         expect![[r#"
             commit index 0
             1: 1001 in 2.n2"#]],
     );
     check(
-        [item(accepted(1, 1)), unknown_of(2, 1, batch(1001, 8), true)],
+        [intact(accepted(1, 1)), unknown_of(2, 1, batch(1001, 8), true)],
         expect![[r#"
             commit index 0
             1: 1001 in 1.n1 committed"#]],
     );
-    let other_between = [item(accepted(1, 1)), item(accepted(2, 1)), unknown_of(3, 1, batch(1001, 8), false)];
+    let other_between = [intact(accepted(1, 1)), intact(accepted(2, 1)), unknown_of(3, 1, batch(1001, 8), false)];
     check(
         other_between,
         expect![[r#"
@@ -158,31 +164,31 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
             1: 1001 in 3.n0"#]],
     );
     check(
-        [unknown(2, 1, false), item(accepted(3, 1))],
+        [unknown(2, 1, false), intact(accepted(3, 1))],
         expect![[r#"
             commit index 0
             1: 3001 in 3.n0"#]],
     );
     check(
-        [unknown(2, 1, true), item(accepted(3, 1))],
+        [unknown(2, 1, true), intact(accepted(3, 1))],
         expect![[r#"
             commit index 0
             1: 3001 in 3.n0 unknown in 2.n2 committed"#]],
     );
     check(
-        [unknown(2, 1, true), item(accepted_with(3, 1, batch(2001, 8)))],
+        [unknown(2, 1, true), intact(accepted_with(3, 1, batch(2001, 8)))],
         expect![[r#"
             commit index 0
             1: 2001 in 3.n0 committed"#]],
     );
     check(
-        [unknown(2, 1, true), item(committed(1, batch(2001, 8)))],
+        [unknown(2, 1, true), intact(committed(1, batch(2001, 8)))],
         expect![[r#"
             commit index 0
             1: 2001 in 0.n0 committed"#]],
     );
     check(
-        [unknown(2, 1, true), item(committed(1, batch(5, 8)))],
+        [unknown(2, 1, true), intact(committed(1, batch(5, 8)))],
         expect![[r#"
             commit index 0, divergence at 1
             1: unknown in 2.n2 committed"#]],
@@ -194,7 +200,7 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
             1: unknown in 2.n2 committed"#]],
     );
     check(
-        [item(committed(1, batch(5, 8))), unknown(2, 1, true)],
+        [intact(committed(1, batch(5, 8))), unknown(2, 1, true)],
         expect![[r#"
             commit index 0, divergence at 1
             1: 5 in 0.n0 committed"#]],
@@ -212,9 +218,9 @@ fn destroy_record(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
 #[test]
 fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_the_log() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
+    harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
     expect![[r#"
@@ -224,7 +230,7 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
         4: 1004 in 1.n1"#]]
     .assert_eq(&describe(&harness.recovered));
 
-    harness.rounds([accepted(2, 1), accepted(2, 2)]);
+    harness.append_in_rounds([accepted(2, 1), accepted(2, 2)]);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
@@ -234,7 +240,7 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
         4: 1004 in 1.n1"#]]
     .assert_eq(&describe(&harness.recovered));
 
-    harness.rounds([Record::Whole]);
+    harness.append_in_rounds([Record::Whole]);
     let harness = harness.reopen(&options).reopen(&options);
     expect![[r#"
         commit index 0
@@ -251,12 +257,24 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
 #[test]
 fn corruption_after_repair_is_a_new_loss() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4), commit_index(4), accepted(1, 5)]);
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([
+        accepted(1, 1),
+        accepted(1, 2),
+        accepted(1, 3),
+        accepted(1, 4),
+        commit_index(4),
+        accepted(1, 5),
+    ]);
+    harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
-    harness.rounds([committed(1, batch(1001, 8)), committed(2, batch(1002, 8)), commit_index(4), Record::Whole]);
+    harness.append_in_rounds([
+        committed(1, batch(1001, 8)),
+        committed(2, batch(1002, 8)),
+        commit_index(4),
+        Record::Whole,
+    ]);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 4
@@ -275,7 +293,7 @@ fn corruption_after_repair_is_a_new_loss() {
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
     .assert_eq(&describe(&harness.recovered));
-    harness.rounds([committed(3, batch(1003, 8)), commit_index(4), Record::Whole]);
+    harness.append_in_rounds([committed(3, batch(1003, 8)), commit_index(4), Record::Whole]);
     expect![[r#"
         commit index 4
         1: 1001 in 1.n1 committed
@@ -289,9 +307,9 @@ fn corruption_after_repair_is_a_new_loss() {
 #[test]
 fn a_whole_record_does_not_cover_its_own_incarnation() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
+    harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
     expect![[r#"
@@ -300,7 +318,7 @@ fn a_whole_record_does_not_cover_its_own_incarnation() {
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
     .assert_eq(&describe(&harness.recovered));
-    harness.rounds([Record::Whole]);
+    harness.append_in_rounds([Record::Whole]);
     expect![[r#"
         commit index 0
         1: 1001 in 1.n1
@@ -312,9 +330,9 @@ fn a_whole_record_does_not_cover_its_own_incarnation() {
 #[test]
 fn a_loss_among_the_newest_rounds_is_remembered() {
     let options = options(32, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 2);
     for _ in 0..3 {
         harness = harness.reopen(&options);
@@ -329,9 +347,9 @@ fn a_loss_among_the_newest_rounds_is_remembered() {
 fn a_missing_segment_is_a_loss_at_every_opening() {
     let options = options(4, 4096);
     for missing in 1..=3 {
-        let mut harness = Harness::running(Disk::formatted(), &options);
-        harness.rounds((1..=10).map(|index| accepted(1, index)));
-        harness.idle();
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+        harness.append_in_rounds((1..=10).map(|index| accepted(1, index)));
+        harness.run_until_idle();
         assert!(harness.disk.files.remove(&FileId::Segment(missing)).is_some());
         for _ in 0..3 {
             harness = harness.reopen(&options);
@@ -347,7 +365,7 @@ fn a_missing_segment_is_a_loss_at_every_opening() {
 #[test]
 fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4096) };
-    let mut harness = Harness::running(Disk::formatted(), &eager);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &eager);
     harness.append(accepted(1, 1));
     let ticket = harness.journal.ticket();
     harness.flush();
@@ -367,10 +385,10 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
 fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);
     for idle in [false, true] {
-        let mut harness = Harness::running(Disk::formatted(), &options);
-        harness.rounds([accepted(1, 1)]);
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+        harness.append_in_rounds([accepted(1, 1)]);
         if idle {
-            harness.idle();
+            harness.run_until_idle();
         }
         harness.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
         let expected = if idle { "commit index 0\n1: unknown in 1.n1" } else { "commit index 0" };

@@ -4,19 +4,19 @@ use super::{
     super::segment::{data_offset, slot_offset},
     *,
 };
-use crate::journal::record::{HEADER, SLOT};
+use crate::journal::record::{HEADER_BYTES, SLOT_BYTES};
 use alloc::{format, string::String};
 use expect_test::expect;
 
 #[derive(Clone, Copy, Debug)]
-enum Body {
+enum RecordDamage {
     Good,
     Payload,
     Header,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Slot {
+enum SlotDamage {
     Good,
     Blank,
     Unreadable,
@@ -31,29 +31,29 @@ fn record_bytes() -> u64 {
 
 /// Writes three rounds of one record each, and damages the second. With `has_later_round`, the third round remains,
 /// which proves that the second was durable. Otherwise the third round is removed.
-fn recover_damaged(body: Body, slot: Slot, has_later_round: bool) -> Recovered {
+fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) -> Recovered {
     let options = options(RECORDS, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.run_until_idle();
     let mut disk = harness.disk;
     let file = FileId::Segment(1);
     let (record_at, slot_at) = (data_offset(RECORDS) + record_bytes(), slot_offset(1));
     match body {
-        Body::Good => {}
-        Body::Payload => disk.write(file, record_at + HEADER as u64 + 3, b"rot"),
-        Body::Header => disk.write(file, record_at + 70, b"rot"),
+        RecordDamage::Good => {}
+        RecordDamage::Payload => disk.write(file, record_at + HEADER_BYTES as u64 + 3, b"rot"),
+        RecordDamage::Header => disk.write(file, record_at + 70, b"rot"),
     }
     match slot {
-        Slot::Good => {}
-        Slot::Blank => disk.write(file, slot_at, &[0; SLOT]),
-        Slot::Unreadable => disk.write(file, slot_at + 70, b"rot"),
+        SlotDamage::Good => {}
+        SlotDamage::Blank => disk.write(file, slot_at, &[0; SLOT_BYTES]),
+        SlotDamage::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
     if !has_later_round {
         disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
-        disk.write(file, slot_offset(2), &[0; SLOT]);
+        disk.write(file, slot_offset(2), &[0; SLOT_BYTES]);
     }
-    Harness::running(disk, &options).recovered
+    Harness::open_until_ready(disk, &options).recovered
 }
 
 fn describe(recovered: &Recovered, index: u64) -> &'static str {
@@ -67,8 +67,8 @@ fn describe(recovered: &Recovered, index: u64) -> &'static str {
 #[test]
 fn recovery_table_covers_all_combinations() {
     let mut table = String::from("body    slot       later  second   third  loss\n");
-    for body in [Body::Good, Body::Payload, Body::Header] {
-        for slot in [Slot::Good, Slot::Blank, Slot::Unreadable] {
+    for body in [RecordDamage::Good, RecordDamage::Payload, RecordDamage::Header] {
+        for slot in [SlotDamage::Good, SlotDamage::Blank, SlotDamage::Unreadable] {
             for later in [false, true] {
                 let recovered = recover_damaged(body, slot, later);
                 assert_eq!(describe(&recovered, 1), "kept");
@@ -107,8 +107,8 @@ fn recovery_table_covers_all_combinations() {
 #[test]
 fn a_torn_group_commit_loses_the_records_after_the_gap() {
     let options = options(RECORDS, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1)]);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
     for record in [accepted(1, 2), accepted(2, 1), commit_index(1)] {
         harness.append(record);
     }
@@ -116,7 +116,7 @@ fn a_torn_group_commit_loses_the_records_after_the_gap() {
     let mut disk = harness.disk;
     let middle_offset = data_offset(RECORDS) + 2 * record_bytes();
     disk.write(FileId::Segment(1), middle_offset, &vec![0; record_bytes() as usize]);
-    let recovered = Harness::running(disk, &options).recovered;
+    let recovered = Harness::open_until_ready(disk, &options).recovered;
     assert_eq!(recovered.commit_index, Index(0), "this commit index covers a lost record");
     assert_eq!(recovered.entries.len(), 2);
     assert!(recovered.entries.iter().all(|entry| !entry.committed && entry.unknown.is_none()));

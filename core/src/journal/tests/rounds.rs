@@ -15,7 +15,7 @@ fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
 #[test]
 fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
     let options = options(32, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(accepted(1, 1));
     harness.flush();
     harness.append(accepted(1, 2));
@@ -32,13 +32,13 @@ fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
 #[test]
 fn waiting_slots_are_written_with_a_group_commit() {
     let options = options(512, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let mut slots = Vec::new();
     for index in 1..=9 {
-        harness.now = harness.now + Span(options.seal_busy().0 / 4);
+        harness.now = harness.now + Span(options.seal_delay_under_load().0 / 4);
         harness.append(accepted(1, index));
         harness.flush();
-        let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("a round begins") };
+        let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("expected a round") };
         let DiskAction::Write { file, writes } = action else { panic!("{action:?}") };
         slots.push(facts(*file, writes).iter().filter(|fact| matches!(fact, Fact::Slot { .. })).count());
         harness.settle();
@@ -56,9 +56,9 @@ fn waiting_slots_are_written_with_a_group_commit() {
 #[test]
 fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     let options = options(32, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     assert_eq!(harness.journal.deadline(), None);
-    harness.rounds([accepted(1, 1)]);
+    harness.append_in_rounds([accepted(1, 1)]);
     let due = harness.now + options.seal_idle;
     assert_eq!(harness.journal.deadline(), Some(due));
     let mut out = Vec::new();
@@ -75,7 +75,7 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     harness.pending.extend(out);
     assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 2)]);
     harness.settle();
-    harness.idle();
+    harness.run_until_idle();
     assert_eq!(
         harness.journal.deadline(),
         None,
@@ -87,13 +87,13 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
 #[test]
 fn next_segment_is_preallocated_at_half_full() {
     let options = options(8, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds((1..4).map(|index| accepted(1, index)));
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds((1..4).map(|index| accepted(1, index)));
     assert!(!harness.disk.files.contains_key(&FileId::Segment(2)));
-    harness.rounds([accepted(1, 4)]);
+    harness.append_in_rounds([accepted(1, 4)]);
     assert!(harness.disk.files.contains_key(&FileId::Segment(2)));
     // Half full by bytes. No record is waiting for the new segment.
-    let mut harness = Harness::running(Disk::formatted(), &options);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();
     harness.step();
@@ -105,14 +105,14 @@ fn next_segment_is_preallocated_at_half_full() {
 #[test]
 fn a_compacted_log_reuses_its_old_segments() {
     for interval in 2..=8 {
-        let mut harness = Harness::running(Disk::formatted(), &options(8, 64 << 10));
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
         for index in 1..=300 {
-            harness.rounds([accepted(1, index)]);
+            harness.append_in_rounds([accepted(1, index)]);
             if index % interval == 0 {
                 harness.snapshot(index);
             }
         }
-        assert!(harness.made <= 4, "{interval}: {} segments", harness.made);
+        assert!(harness.segments_created <= 4, "{interval}: {} segments", harness.segments_created);
         assert!(harness.disk.files.len() <= 6, "{interval}: {:?}", harness.disk.files.keys());
     }
 }
@@ -120,9 +120,9 @@ fn a_compacted_log_reuses_its_old_segments() {
 #[test]
 fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
     let options = options(4, 4096);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds((1..=4).map(|index| accepted(1, index)));
-    harness.idle();
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
+    harness.run_until_idle();
     // This record is larger than the segment created in advance, so another one is created.
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
     harness.now = Time(1_000_000_000);
@@ -137,8 +137,8 @@ fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
 #[test]
 fn tracker_withholds_records_until_identity_is_durable() {
     let options = options(32, 64 << 10);
-    let mut harness = Harness::running(Disk::formatted(), &options);
-    harness.rounds([accepted(1, 1)]);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
     let mut tracker = DurabilityTracker::default();
     let mut harness = Harness::open(harness.disk, &options);
     harness.flush();
@@ -152,10 +152,10 @@ fn tracker_withholds_records_until_identity_is_durable() {
     assert_eq!(accepted_counts, [0, 0, 0, 1]);
     harness.append(accepted(2, 1));
     harness.flush();
-    let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("a round") };
+    let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("expected a round") };
     let digest = batch(2001, 8).digest();
     assert!(tracker.durable(action, |_| {}).contains(&Fact::Accepted { view: view(2), index: Index(1), digest }));
-    let DiskAction::Write { file, writes } = action else { panic!("a write") };
+    let DiskAction::Write { file, writes } = action else { panic!("expected a write") };
     for extent in extents(*file, writes) {
         let extent_bytes =
             |bytes: &Bytes, at: u64| bytes.slice((extent.offset - at) as usize..).slice(..extent.length as usize);

@@ -15,9 +15,9 @@ struct Interval<W> {
     /// The set may be empty until the next rebuild.
     watchers: BTreeSet<W>,
     /// The position of the interval that ends last, within the subtree rooted at this interval.
-    farthest: usize,
+    last_ending: usize,
     /// The number of the last search that found this interval.
-    found_in: u64,
+    last_found_by: u64,
 }
 
 impl<W: Copy> Interval<W> {
@@ -26,8 +26,8 @@ impl<W: Copy> Interval<W> {
     }
 
     fn visit_if_new_match(&mut self, search: u64, key: &[u8], visit: &mut impl FnMut(W)) {
-        if self.found_in < search && *self.keys.first <= *key && self.ends_after(key) {
-            self.found_in = search;
+        if self.last_found_by < search && *self.keys.first <= *key && self.ends_after(key) {
+            self.last_found_by = search;
             self.watchers.iter().for_each(|watcher| visit(*watcher));
         }
     }
@@ -41,14 +41,14 @@ pub(super) struct KeyIndex<W> {
     sorted: Vec<Interval<W>>,
     recent: Vec<Interval<W>>,
     /// Number of intervals in `sorted` without watchers.
-    empty: usize,
+    empty_intervals: usize,
     /// Number of searches so far.
-    searches: u64,
+    search_count: u64,
 }
 
 impl<W> Default for KeyIndex<W> {
     fn default() -> Self {
-        Self { sorted: Vec::new(), recent: Vec::new(), empty: 0, searches: 0 }
+        Self { sorted: Vec::new(), recent: Vec::new(), empty_intervals: 0, search_count: 0 }
     }
 }
 
@@ -56,12 +56,12 @@ impl<W: Ord + Copy> KeyIndex<W> {
     pub fn insert(&mut self, keys: KeyRange, watcher: W) {
         if let Ok(position) = self.sorted.binary_search_by(|interval| interval.keys.cmp(&keys)) {
             let watchers = &mut self.sorted[position].watchers;
-            self.empty -= usize::from(watchers.is_empty());
+            self.empty_intervals -= usize::from(watchers.is_empty());
             watchers.insert(watcher);
         } else if let Some(interval) = self.recent.iter_mut().find(|interval| interval.keys == keys) {
             interval.watchers.insert(watcher);
         } else {
-            self.recent.push(Interval { keys, watchers: [watcher].into(), farthest: 0, found_in: 0 });
+            self.recent.push(Interval { keys, watchers: [watcher].into(), last_ending: 0, last_found_by: 0 });
             // While `recent` is no longer than the square root of the index size, both searching it and rebuilding stay
             // cheap.
             if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
@@ -74,9 +74,9 @@ impl<W: Ord + Copy> KeyIndex<W> {
         if let Ok(position) = self.sorted.binary_search_by(|interval| interval.keys.cmp(keys)) {
             let watchers = &mut self.sorted[position].watchers;
             if watchers.remove(&watcher) && watchers.is_empty() {
-                self.empty += 1;
+                self.empty_intervals += 1;
             }
-            if 2 * self.empty > self.sorted.len() {
+            if 2 * self.empty_intervals > self.sorted.len() {
                 self.rebuild();
             }
         } else if let Some(position) = self.recent.iter().position(|interval| interval.keys == *keys) {
@@ -89,7 +89,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
 
     /// Starts a search for several keys.
     pub fn search(&mut self) -> Search<'_, W> {
-        self.searches += 1;
+        self.search_count += 1;
         Search { index: self }
     }
 
@@ -98,25 +98,26 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.sorted.retain(|interval| !interval.watchers.is_empty());
         // The old part is already sorted, which makes this sort fast.
         self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
-        self.empty = 0;
-        self.compute_farthest(0, self.sorted.len());
+        self.empty_intervals = 0;
+        self.compute_last_ending(0, self.sorted.len());
     }
 
-    /// Sets `farthest` for the subtree `begin..end`, and for every subtree within it.
-    fn compute_farthest(&mut self, begin: usize, end: usize) -> Option<usize> {
+    /// Sets `last_ending` for the subtree `begin..end`, and for every subtree within it.
+    fn compute_last_ending(&mut self, begin: usize, end: usize) -> Option<usize> {
         if begin == end {
             return None;
         }
         let middle = begin.midpoint(end);
-        let candidates = [Some(middle), self.compute_farthest(begin, middle), self.compute_farthest(middle + 1, end)];
+        let candidates =
+            [Some(middle), self.compute_last_ending(begin, middle), self.compute_last_ending(middle + 1, end)];
         let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
-        let farthest = candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
+        let last_ending = candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
             (Some(one), Some(other)) => one.cmp(other),
             (one, other) => one.is_none().cmp(&other.is_none()),
         });
-        let farthest = farthest.expect("the middle is always a candidate");
-        self.sorted[middle].farthest = farthest;
-        Some(farthest)
+        let last_ending = last_ending.expect("the middle is always a candidate");
+        self.sorted[middle].last_ending = last_ending;
+        Some(last_ending)
     }
 }
 
@@ -130,7 +131,7 @@ impl<W: Ord + Copy> Search<'_, W> {
     /// Calls `visit` for each watcher whose interval contains this key and no earlier key of this search.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
-        let search = self.index.searches;
+        let search = self.index.search_count;
         self.index.recent.iter_mut().for_each(|interval| interval.visit_if_new_match(search, key, visit));
     }
 
@@ -139,11 +140,11 @@ impl<W: Ord + Copy> Search<'_, W> {
             return;
         }
         let middle = begin.midpoint(end);
-        if !self.index.sorted[self.index.sorted[middle].farthest].ends_after(key) {
+        if !self.index.sorted[self.index.sorted[middle].last_ending].ends_after(key) {
             return;
         }
         self.find_in(begin, middle, key, visit);
-        let search = self.index.searches;
+        let search = self.index.search_count;
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
             root.visit_if_new_match(search, key, visit);
@@ -195,6 +196,6 @@ mod tests {
             assert_eq!(found, expected, "step {step}");
         }
         list.iter().for_each(|(keys, watcher)| index.remove(keys, *watcher));
-        assert_eq!((index.sorted.len(), index.recent.len(), index.empty), (0, 0, 0));
+        assert_eq!((index.sorted.len(), index.recent.len(), index.empty_intervals), (0, 0, 0));
     }
 }

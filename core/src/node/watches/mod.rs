@@ -39,18 +39,18 @@ use index::KeyIndex;
 /// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
 const BYTES_MAX: usize = 256 << 20;
 /// Bytes of memory that a watch uses in addition to its request.
-const WATCH_BYTES: usize = 400;
+const WATCH_OVERHEAD_BYTES: usize = 400;
 /// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Bytes of events that fit into a frame, after its head and header. A watch that needs more is refused.
-const EVENTS_MAX: usize = ClientResponse::FRAME_MAX - 1024;
+const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Maximum bytes of events in one step.
 const BYTES_PER_STEP: usize = 1 << 20;
 /// Each watch that is served is charged this many bytes of [`BYTES_PER_STEP`], even if it has no events.
-const SERVED_MIN: usize = 128;
+const SERVE_COST_BYTES: usize = 128;
 /// A watch that is still behind after being served is charged this many extra bytes, because it has scanned many
 /// changes.
-const LONG_READ: usize = BYTES_PER_STEP / 8;
+const LONG_SCAN_COST_BYTES: usize = BYTES_PER_STEP / 8;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
 
@@ -59,7 +59,7 @@ type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
 /// - `queue` contains the watches with `is_queued`. Each of them has something to send, unless its client is slow.
-/// - `bytes` is the sum of the watches' weights.
+/// - `bytes` is the sum of the watches' memory use.
 /// - Every change up to `seen` was looked up in `index`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
@@ -71,15 +71,15 @@ pub(super) struct Watches {
     seen: Revision,
     bytes: usize,
     /// When the node stopped following the log.
-    lost_since: Option<Time>,
-    /// The applied index at the last call of [`Watches::progresses`].
+    not_following_since: Option<Time>,
+    /// The applied index at the last call of [`Watches::has_applied_more`].
     applied: Index,
     /// The oldest revision that can be read.
     oldest: Revision,
     /// When to check for due progress notifications, if `seen` or `oldest` has changed since the last check.
-    progress_at: Time,
+    next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
-    progress_seen: (Revision, Revision),
+    revisions_at_last_check: (Revision, Revision),
 }
 
 #[derive(Clone, Debug)]
@@ -111,8 +111,10 @@ struct CachedResponse {
 }
 
 impl Watch {
-    fn weight(&self) -> usize {
-        WATCH_BYTES + self.request.len() + 2 * (self.keys.first.len() + self.keys.end.as_ref().map_or(0, Vec::len))
+    fn memory_bytes(&self) -> usize {
+        WATCH_OVERHEAD_BYTES
+            + self.request.len()
+            + 2 * (self.keys.first.len() + self.keys.end.as_ref().map_or(0, Vec::len))
     }
 
     fn wants_turn(&self) -> bool {
@@ -134,8 +136,8 @@ impl Watches {
         if self.watches.is_empty() {
             return None;
         }
-        let progress = ((self.seen, self.oldest) != self.progress_seen).then_some(self.progress_at);
-        let lost = self.lost_since.map(|since| since + election_timeout);
+        let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
+        let lost = self.not_following_since.map(|since| since + election_timeout);
         Time::earlier(progress, lost)
     }
 
@@ -170,13 +172,13 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        if self.bytes + watch.weight() > BYTES_MAX {
+        if self.bytes + watch.memory_bytes() > BYTES_MAX {
             return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {
             self.seen = service.revision();
         }
-        self.bytes += watch.weight();
+        self.bytes += watch.memory_bytes();
         self.index.insert(watch.keys.clone(), id);
         self.watches.insert(id, watch);
         self.enqueue(id);
@@ -194,7 +196,7 @@ impl Watches {
 
     pub fn remove(&mut self, id: WatchId) {
         if let Some(watch) = self.watches.remove(&id) {
-            self.bytes -= watch.weight();
+            self.bytes -= watch.memory_bytes();
             self.index.remove(&watch.keys, id);
             if watch.is_queued {
                 self.queue.retain(|queued| *queued != id);
@@ -209,7 +211,7 @@ impl Watches {
         let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
         self.queue.retain(|(queued, _)| *queued != connection);
         for id in ids {
-            self.watches.get_mut(&id).expect("it was found").is_queued = false;
+            self.watches.get_mut(&id).expect("the id was taken from `watches`").is_queued = false;
             self.remove(id);
         }
     }
@@ -226,7 +228,7 @@ impl Watches {
     }
 
     fn enqueue(&mut self, id: WatchId) {
-        let watch = self.watches.get_mut(&id).expect("only a watch is queued");
+        let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         if !watch.is_queued && watch.wants_turn() && !self.slow.contains(&id.0) {
             watch.is_queued = true;
             self.queue.push_back(id);
@@ -248,7 +250,7 @@ impl Watches {
 
     fn look_up_changes<S: Service>(&mut self, service: &S) {
         if service.oldest() > self.seen.next() {
-            return self.fall_behind(service.revision());
+            return self.mark_all_behind(service.revision());
         }
         let mut affected = Vec::new();
         let mut search = self.index.search();
@@ -257,9 +259,9 @@ impl Watches {
         });
         self.seen = service.revision();
         for (revision, id) in affected {
-            let watch = self.watches.get_mut(&id).expect("the index has only watches");
+            let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
             if !watch.is_behind {
-                // A watch from a later revision on may be affected by a later change, which was not looked up.
+                // A watch that starts at a later revision may be affected by a later change that was not looked up.
                 (watch.next, watch.is_behind) = (watch.next.max(revision), true);
                 self.enqueue(id);
             }
@@ -267,12 +269,12 @@ impl Watches {
     }
 
     /// Marks every watch as behind. Some changes after `seen` are compacted, so every watch has to read the history.
-    fn fall_behind(&mut self, revision: Revision) {
+    fn mark_all_behind(&mut self, revision: Revision) {
         let first = self.seen.next();
         self.seen = revision;
         let ids: Vec<WatchId> = self.watches.keys().copied().collect();
         for id in ids {
-            let watch = self.watches.get_mut(&id).expect("it was found");
+            let watch = self.watches.get_mut(&id).expect("the id was taken from `watches`");
             if !watch.is_behind {
                 (watch.next, watch.is_behind) = (watch.next.max(first), true);
                 self.enqueue(id);
@@ -284,11 +286,11 @@ impl Watches {
 
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &S, out: &mut Vec<Output>) {
-        let (mut bytes, mut sent) = (0, None);
+        let (mut bytes, mut cached) = (0, None);
         while bytes < BYTES_PER_STEP
             && let Some(id) = self.queue.pop_front()
         {
-            let watch = self.watches.get_mut(&id).expect("only a watch is queued");
+            let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
             watch.is_queued = false;
             if self.slow.contains(&id.0) {
                 // It is queued again once the client's buffer has drained.
@@ -303,16 +305,16 @@ impl Watches {
                 self.refuse(id, refusal, out);
                 continue;
             }
-            bytes += SERVED_MIN;
-            match watch.send(service, self.seen, id, &mut sent, out) {
-                Ok(sent) => bytes += sent,
+            bytes += SERVE_COST_BYTES;
+            match watch.send(service, self.seen, id, &mut cached, out) {
+                Ok(sent_bytes) => bytes += sent_bytes,
                 Err(refusal) => {
                     self.refuse(id, refusal, out);
                     continue;
                 }
             }
             if watch.is_behind {
-                bytes += LONG_READ;
+                bytes += LONG_SCAN_COST_BYTES;
                 self.enqueue(id);
             }
         }
@@ -325,7 +327,7 @@ impl Watches {
     }
 
     /// Whether the node has executed a batch since the last call.
-    pub fn progresses(&mut self, applied: Index) -> bool {
+    pub fn has_applied_more(&mut self, applied: Index) -> bool {
         core::mem::replace(&mut self.applied, applied) < applied
     }
 
@@ -336,20 +338,21 @@ impl Watches {
         &mut self,
         service: &S,
         now: Time,
-        follows: bool,
+        is_following_log: bool,
         election_timeout: Span,
         out: &mut Vec<Output>,
     ) {
-        if follows || self.watches.is_empty() {
-            self.lost_since = None;
-        } else if now.since(*self.lost_since.get_or_insert(now)) >= election_timeout {
+        if is_following_log || self.watches.is_empty() {
+            self.not_following_since = None;
+        } else if now.since(*self.not_following_since.get_or_insert(now)) >= election_timeout {
             let leaving = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
             let ids: Vec<WatchId> = leaving.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
-            self.lost_since = None;
+            self.not_following_since = None;
         }
-        if now >= self.progress_at && (self.seen, self.oldest) != self.progress_seen {
-            (self.progress_at, self.progress_seen) = (now + PROGRESS_INTERVAL, (self.seen, self.oldest));
+        if now >= self.next_progress_check && (self.seen, self.oldest) != self.revisions_at_last_check {
+            (self.next_progress_check, self.revisions_at_last_check) =
+                (now + PROGRESS_INTERVAL, (self.seen, self.oldest));
             self.report_progress(service);
         }
     }
@@ -362,7 +365,7 @@ impl Watches {
         let is_late = |watch: &Watch| !watch.is_behind && watch.reported < middle;
         let late: Vec<WatchId> = self.watches.iter().filter(|(_, watch)| is_late(watch)).map(|(id, _)| *id).collect();
         for id in late {
-            self.watches.get_mut(&id).expect("it was found").is_response_due = true;
+            self.watches.get_mut(&id).expect("the id was taken from `watches`").is_response_due = true;
             self.enqueue(id);
         }
     }
@@ -370,28 +373,28 @@ impl Watches {
 
 impl Watch {
     /// Sends the next events, if there are any or a response is due. Returns their length in bytes, or a refusal if the
-    /// events of one revision exceed [`EVENTS_MAX`].
+    /// events of one revision exceed [`EVENT_BYTES_MAX`].
     fn send<S: Service>(
         &mut self,
         service: &S,
         seen: Revision,
         (connection, tag): WatchId,
-        sent: &mut Option<CachedResponse>,
+        cached: &mut Option<CachedResponse>,
         out: &mut Vec<Output>,
     ) -> Result<usize, Refusal> {
         let mut events = Bytes::new();
         if self.is_behind && self.credit > 0 {
             let room = RESPONSE_BYTES_MAX.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
-            let same = |sent: &&mut CachedResponse| (&sent.request, sent.from) == (&self.request, from);
+            let same = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
             let next;
-            if let Some(sent) = sent.as_mut().filter(same).filter(|sent| sent.events.len() <= room) {
-                (next, events) = (sent.next, sent.events.clone());
+            if let Some(cached) = cached.as_mut().filter(same).filter(|cached| cached.events.len() <= room) {
+                (next, events) = (cached.next, cached.events.clone());
             } else {
                 let mut read = Vec::new();
                 next = service.events(&self.request, from, room, &mut read);
                 events = Bytes::from(read);
-                *sent = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
+                *cached = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }
             (self.next, self.offset) = (next.revision, next.offset);
             // The client is waiting for the end of a fragmented revision, even if the rest of that revision has no
@@ -401,8 +404,8 @@ impl Watch {
         } else if !self.is_behind {
             self.next = self.next.max(seen.next());
         }
-        if events.len() > EVENTS_MAX {
-            return Err(Refusal::TooLarge { limit: EVENTS_MAX as u64, actual: events.len() as u64 });
+        if events.len() > EVENT_BYTES_MAX {
+            return Err(Refusal::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
         }
         if self.offset > 0 && self.reported < self.next {
             // The client recognises a fragment of a revision by its `from`.

@@ -2,7 +2,7 @@
 //! snapshots.
 
 use super::*;
-use crate::service::{Access, Applied, Captured, KeyRange, RequestError};
+use crate::service::{Access, ApplyContext, Captured, KeyRange, RequestError};
 use alloc::vec;
 use rand_chacha::{
     ChaCha8Rng,
@@ -14,7 +14,7 @@ type Change = (Revision, Vec<u8>, Vec<u8>);
 
 /// A service whose only state is its history. A watch request is two bytes: the first key, and the exclusive end of the
 /// range.
-struct Changes {
+struct HistoryService {
     history: Vec<Change>,
     revision: Revision,
     oldest: Revision,
@@ -22,7 +22,7 @@ struct Changes {
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
 
-impl Changes {
+impl HistoryService {
     fn write(&mut self, pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
         self.revision = self.revision.next();
         self.history.extend(pairs.into_iter().map(|(key, value)| (self.revision, key, value)));
@@ -33,7 +33,7 @@ impl Changes {
     }
 }
 
-impl Service for Changes {
+impl Service for HistoryService {
     fn revision(&self) -> Revision {
         self.revision
     }
@@ -65,8 +65,8 @@ impl Service for Changes {
     }
 
     // Watches use none of the remaining methods.
-    fn apply(&mut self, _: &Applied, _: &[u8], _: &mut Vec<u8>) {}
-    fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn apply(&mut self, _: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {}
+    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
         Ok(())
@@ -95,10 +95,11 @@ struct Client {
 
 struct World {
     rng: ChaCha8Rng,
-    service: Changes,
+    service: HistoryService,
     watches: Watches,
     clients: BTreeMap<WatchId, Client>,
     now: Time,
+    /// Responses with events, progress notifications, refusals after compaction, and installed snapshots.
     counts: [usize; 4],
 }
 
@@ -116,7 +117,7 @@ impl World {
     fn new(seed: u64) -> Self {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
-            service: Changes { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
+            service: HistoryService { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
             watches: Watches::default(),
             clients: BTreeMap::new(),
             now: Time(1),

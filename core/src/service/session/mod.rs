@@ -24,15 +24,15 @@
 //! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. The session that has been
 //! silent longest is not evicted, because its client might be waiting for an answer, and a flood of new sessions must
 //! not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept replies of up to
-//! [`BRIEF_MAX`](super::BRIEF_MAX) bytes are stored in their slot; longer ones share [`CACHED_REPLY_BYTES_MAX`]. The
-//! replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
+//! [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored in their slot; longer ones share
+//! [`CACHED_REPLY_BYTES_MAX`]. The replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
 //!
 //! **Brief replies.** Once [`CACHED_REPLY_BYTES_MAX`] is used up, a long reply is still delivered, but only its
-//! revision and its brief form ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of
-//! its single execution, and either the full or the brief reply.* So a client that repeats a request learns that it was
-//! executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A brief
-//! form built later, or from the current state, could differ between replicas, and from the first answer. The free
-//! space is part of the replicated state, so all replicas abridge the same replies.
+//! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
+//! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
+//! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
+//! brief form built later, or from the current state, could differ between replicas, and from the first answer. The
+//! free space is part of the replicated state, so all replicas shorten the same replies.
 
 mod counting;
 mod replies;
@@ -42,7 +42,7 @@ pub use counting::StampFilter;
 pub use replies::IN_FLIGHT_MAX;
 pub use table::{CACHED_REPLY_BYTES_MAX, SESSIONS_MAX};
 
-use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_words, word_bytes};
+use super::{Access, ApplyContext, PREFETCH_MAX, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
     batch::{Batch, Command},
     caller::CallerRef,
@@ -191,7 +191,7 @@ impl<S: Service> Machine<S> {
     #[inline]
     pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
-        if let Some(configuration) = history.beginning_after(self.applied) {
+        if let Some(configuration) = history.new_configuration_after(self.applied) {
             self.configure(configuration);
         }
     }
@@ -206,7 +206,7 @@ impl<S: Service> Machine<S> {
         );
         self.applied = index;
         if let Origin::Waiting { highest } = self.origin
-            && let Some(unix_ns) = batch.starts_at()
+            && let Some(unix_ns) = batch.as_start()
         {
             let first = crate::service::origin::first_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
@@ -217,14 +217,19 @@ impl<S: Service> Machine<S> {
             self.log_time = self.log_time.max(stamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
-        self.service.advance(&Applied { index, position: 0, log_time: self.log_time, caller: CallerRef::default() });
+        self.service.advance(&ApplyContext {
+            index,
+            position: 0,
+            log_time: self.log_time,
+            caller: CallerRef::default(),
+        });
         let mut replies = BatchReplies::new(batch.len());
         let first = answers.len();
-        let mut ahead = batch.commands();
-        for (position, (caller, command)) in (0..).zip(batch.calls()) {
-            if (position as usize).is_multiple_of(ANTICIPATED_MAX) && batch.len() > 1 {
-                let mut next = ahead.by_ref().take(ANTICIPATED_MAX).filter_map(Command::payload);
-                self.service.anticipate(&mut next);
+        let mut upcoming = batch.commands();
+        for (position, (caller, command)) in (0..).zip(batch.commands_with_callers()) {
+            if (position as usize).is_multiple_of(PREFETCH_MAX) && batch.len() > 1 {
+                let mut next = upcoming.by_ref().take(PREFETCH_MAX).filter_map(Command::payload);
+                self.service.prefetch(&mut next);
                 next.for_each(drop);
             }
             let answer = match command {
@@ -255,7 +260,7 @@ impl<S: Service> Machine<S> {
 
     fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
-        let answer = self.sessions.with(id, self.log_time, |session, room| {
+        let answer = self.sessions.with_replies(id, self.log_time, |session, room| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
                 Lookup::Stale => CommandResult::Stale,
@@ -266,10 +271,11 @@ impl<S: Service> Machine<S> {
                 }
                 Lookup::New if replies.bytes.len() >= BATCH_REPLY_BYTES_MAX => CommandResult::Overloaded,
                 Lookup::New => {
-                    let at = Applied { index, position, log_time: self.log_time, caller };
+                    let at = ApplyContext { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
-                    session.keep(sequence, revision, reply, room, |brief| self.service.abridge(reply, brief));
+                    session
+                        .insert(sequence, revision, reply, room, |brief| self.service.write_brief_reply(reply, brief));
                     Output::put_note(out, Note::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), first: true }
                 }
@@ -322,7 +328,7 @@ impl<S: Service> Machine<S> {
     /// A hash of the whole state, equal on replicas that have applied the same batches. Takes constant time,
     /// whatever the state's size.
     pub fn state_hash(&self) -> u64 {
-        let state = combine(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
+        let state = hash_state(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
         self.origin.hash_with(self.counting.hash_with(state))
     }
 
@@ -456,7 +462,12 @@ impl<S: Service> Machine<S> {
     #[cfg(test)]
     fn state_hash_from_scratch(&self, fingerprint: u64) -> u64 {
         let sessions = self.sessions.fingerprint_from_scratch();
-        self.origin.hash_with(self.counting.hash_with(combine(fingerprint, sessions, self.log_time, self.revision())))
+        self.origin.hash_with(self.counting.hash_with(hash_state(
+            fingerprint,
+            sessions,
+            self.log_time,
+            self.revision(),
+        )))
     }
 }
 
@@ -485,7 +496,7 @@ fn words<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
     Some((words, bytes))
 }
 
-fn combine(service: u64, sessions: u64, log_time: Time, revision: Revision) -> u64 {
+fn hash_state(service: u64, sessions: u64, log_time: Time, revision: Revision) -> u64 {
     hash_words([service, sessions, log_time.0, revision.0])
 }
 

@@ -1,9 +1,9 @@
-//! The reply window of one session: the sequence numbers just above its acknowledged mark, with the replies to those
-//! that were executed.
+//! The reply window of one session: the cached replies that its client has not acknowledged yet. The *acknowledged
+//! mark* is the sequence number up to which the client needs no more replies.
 
 use crate::{
     ids::{Revision, Sequence},
-    service::{BRIEF_MAX, hash_words},
+    service::{BRIEF_REPLY_MAX, hash_words},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -15,18 +15,19 @@ pub const IN_FLIGHT_MAX: usize = 64;
 
 /// The longest reply, in bytes, that is stored in its slot without an allocation. The brief form of a reply
 /// therefore always fits.
-const INLINE_MAX: usize = BRIEF_MAX;
+const INLINE_MAX: usize = BRIEF_REPLY_MAX;
 
 /// The replies above the acknowledged mark.
 ///
 /// - `slots[i]` belongs to sequence number `mark + 1 + i`; the last slot is never empty.
 /// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each answer uses one.
-/// - `sum` is the sum of the hashes in `slots`, `shared_bytes` the total length of the long replies in `slots`.
+/// - `hash_sum` is the sum of the replies' hashes.
+/// - `shared_bytes` is the total length of the long replies, which are stored as [`Payload::Shared`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Replies {
     mark: Sequence,
     slots: VecDeque<Option<CachedReply>>,
-    sum: u64,
+    hash_sum: u64,
     shared_bytes: usize,
 }
 
@@ -83,15 +84,15 @@ impl CachedReply {
 }
 
 impl Payload {
-    /// Copies a reply. Returns `None` if it is longer than `room` and does not fit into a slot.
-    fn new(reply: &[u8], room: usize) -> Option<Self> {
+    /// Copies a reply. Returns `None` if it is longer than `free_bytes` and does not fit into a slot.
+    fn new(reply: &[u8], free_bytes: usize) -> Option<Self> {
         match u8::try_from(reply.len()) {
             Ok(length) if reply.len() <= INLINE_MAX => {
                 let mut bytes = [0; INLINE_MAX];
                 bytes[..reply.len()].copy_from_slice(reply);
                 Some(Payload::Inline(Inline { length, bytes }))
             }
-            _ => (reply.len() <= room).then(|| Payload::Shared(Bytes::copy_from_slice(reply))),
+            _ => (reply.len() <= free_bytes).then(|| Payload::Shared(Bytes::copy_from_slice(reply))),
         }
     }
 
@@ -119,18 +120,18 @@ impl Payload {
 
 impl Replies {
     pub fn new() -> Self {
-        Self { mark: Sequence(0), slots: VecDeque::new(), sum: 0, shared_bytes: 0 }
+        Self { mark: Sequence(0), slots: VecDeque::new(), hash_sum: 0, shared_bytes: 0 }
     }
 
     /// Raises the mark to `acked` if that is higher, and drops the replies up to it.
     #[inline]
     pub fn acknowledge(&mut self, acked: Sequence) {
         let raised_by = acked.0.saturating_sub(self.mark.0);
-        let forgotten = usize::try_from(raised_by).unwrap_or(usize::MAX).min(self.slots.len());
-        for _ in 0..forgotten {
-            if let Some(kept) = self.slots.pop_front().flatten() {
-                self.sum = self.sum.wrapping_sub(kept.hash);
-                self.shared_bytes -= kept.payload.shared_bytes();
+        let dropped = usize::try_from(raised_by).unwrap_or(usize::MAX).min(self.slots.len());
+        for _ in 0..dropped {
+            if let Some(cached) = self.slots.pop_front().flatten() {
+                self.hash_sum = self.hash_sum.wrapping_sub(cached.hash);
+                self.shared_bytes -= cached.payload.shared_bytes();
             }
         }
         self.mark = self.mark.max(acked);
@@ -141,67 +142,67 @@ impl Replies {
             None if sequence <= self.mark => Lookup::Stale,
             None => Lookup::OutOfWindow,
             Some(slot) => match self.slots.get(slot) {
-                Some(Some(kept)) => Lookup::Cached(kept),
+                Some(Some(cached)) => Lookup::Cached(cached),
                 Some(None) | None => Lookup::New,
             },
         }
     }
 
-    /// Stores the reply to a request that is [`Lookup::New`]. If it is longer than `room` bytes, stores the brief form
-    /// that `abridge` appends to an empty buffer.
-    pub fn keep(
+    /// Stores the reply to a request that is [`Lookup::New`]. If it exceeds `free_bytes`, stores the brief form
+    /// that `write_brief_reply` appends to an empty buffer.
+    pub fn insert(
         &mut self,
         sequence: Sequence,
         revision: Revision,
         reply: &[u8],
-        room: usize,
-        abridge: impl FnOnce(&mut Vec<u8>),
+        free_bytes: usize,
+        write_brief_reply: impl FnOnce(&mut Vec<u8>),
     ) {
         let slot = self.slot(sequence).expect("only requests within the window execute");
-        let payload = Payload::new(reply, room).unwrap_or_else(|| {
+        let payload = Payload::new(reply, free_bytes).unwrap_or_else(|| {
             let mut brief = Vec::new();
-            abridge(&mut brief);
-            Payload::new(&brief, 0).expect("the brief form of a reply has at most BRIEF_MAX bytes")
+            write_brief_reply(&mut brief);
+            Payload::new(&brief, 0).expect("the brief form of a reply has at most BRIEF_REPLY_MAX bytes")
         });
         self.put(slot, sequence, revision, payload);
     }
 
     /// Restores a reply from a snapshot. Returns false if the reply is invalid: beyond the reply window, out of order,
-    /// or longer than `room`.
-    pub fn restore(&mut self, sequence: Sequence, revision: Revision, reply: &[u8], room: usize) -> bool {
+    /// or longer than `free_bytes`.
+    pub fn restore(&mut self, sequence: Sequence, revision: Revision, reply: &[u8], free_bytes: usize) -> bool {
         let Some(slot) = self.slot(sequence).filter(|slot| *slot >= self.slots.len()) else { return false };
-        let Some(payload) = Payload::new(reply, room) else { return false };
+        let Some(payload) = Payload::new(reply, free_bytes) else { return false };
         self.put(slot, sequence, revision, payload);
         true
     }
 
     /// The first cached reply with a sequence number above `after`.
-    pub fn next_kept(&self, after: Sequence) -> Option<(Sequence, Revision, &Payload)> {
+    pub fn next_cached(&self, after: Sequence) -> Option<(Sequence, Revision, &Payload)> {
         let first = usize::try_from(after.0.saturating_sub(self.mark.0)).unwrap_or(usize::MAX);
-        let mut kept = self.slots.iter().enumerate().skip(first).filter_map(|(at, slot)| Some((at, slot.as_ref()?)));
-        kept.next().map(|(at, kept)| (Sequence(self.mark.0 + 1 + at as u64), kept.revision, &kept.payload))
+        let (slot, cached) = (first..self.slots.len()).find_map(|slot| Some((slot, self.slots[slot].as_ref()?)))?;
+        Some((Sequence(self.mark.0 + 1 + slot as u64), cached.revision, &cached.payload))
     }
 
     #[inline]
     fn put(&mut self, slot: usize, sequence: Sequence, revision: Revision, payload: Payload) {
         let hash = payload.hash(hash_words([sequence.0, revision.0]));
-        self.sum = self.sum.wrapping_add(hash);
+        self.hash_sum = self.hash_sum.wrapping_add(hash);
         self.shared_bytes += payload.shared_bytes();
         while self.slots.len() < slot {
             self.slots.push_back(None);
         }
-        let kept = CachedReply { revision, payload, hash };
+        let cached = CachedReply { revision, payload, hash };
         match self.slots.get_mut(slot) {
-            None => self.slots.extend(core::iter::once_with(|| Some(kept))),
+            None => self.slots.extend(core::iter::once_with(|| Some(cached))),
             Some(Some(_)) => panic!("a request executed twice: slot {slot} above {}", self.mark),
-            Some(empty) => *empty = Some(kept),
+            Some(empty) => *empty = Some(cached),
         }
     }
 
     /// The slot of `sequence`, if it is within the reply window.
     fn slot(&self, sequence: Sequence) -> Option<usize> {
-        let ahead = sequence.0.checked_sub(self.mark.0)?.checked_sub(1)?;
-        (ahead < IN_FLIGHT_MAX as u64).then_some(ahead as usize)
+        let offset = sequence.0.checked_sub(self.mark.0)?.checked_sub(1)?;
+        (offset < IN_FLIGHT_MAX as u64).then_some(offset as usize)
     }
 
     pub fn mark(&self) -> Sequence {
@@ -209,7 +210,7 @@ impl Replies {
     }
 
     pub fn fingerprint(&self) -> u64 {
-        self.sum
+        self.hash_sum
     }
 
     pub fn shared_bytes(&self) -> usize {
@@ -217,16 +218,16 @@ impl Replies {
     }
 
     #[cfg(test)]
-    pub fn recomputed(&self) -> (u64, usize) {
-        let mut sum = 0_u64;
+    pub fn recompute_totals(&self) -> (u64, usize) {
+        let mut hash_sum = 0_u64;
         let mut shared_bytes = 0;
-        for (ahead, kept) in (1..).zip(&self.slots) {
-            if let Some(kept) = kept {
-                let sequence = self.mark.0 + ahead;
-                sum = sum.wrapping_add(kept.payload.hash(hash_words([sequence, kept.revision.0])));
-                shared_bytes += kept.payload.shared_bytes();
+        for (offset, cached) in (1..).zip(&self.slots) {
+            if let Some(cached) = cached {
+                let sequence = self.mark.0 + offset;
+                hash_sum = hash_sum.wrapping_add(cached.payload.hash(hash_words([sequence, cached.revision.0])));
+                shared_bytes += cached.payload.shared_bytes();
             }
         }
-        (sum, shared_bytes)
+        (hash_sum, shared_bytes)
     }
 }

@@ -136,10 +136,10 @@ fn a_window_of_requests_executes_in_any_order_and_each_once() {
         let request = log.request(0, sequence, 0);
         assert_eq!(log.apply_one(request), reply(nth, false));
     }
-    let beyond = log.request(0, window + 1, 0);
-    assert_eq!(log.apply_one(beyond), CommandResult::OutOfWindow);
-    let moved = log.request(0, window + 1, 1);
-    assert_eq!(log.apply_one(moved), reply(window + 1, true));
+    let out_of_window = log.request(0, window + 1, 0);
+    assert_eq!(log.apply_one(out_of_window), CommandResult::OutOfWindow);
+    let after_ack = log.request(0, window + 1, 1);
+    assert_eq!(log.apply_one(after_ack), reply(window + 1, true));
     assert_eq!(log.executed(), IN_FLIGHT_MAX + 1);
 }
 
@@ -170,8 +170,8 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
 #[test]
 fn invalid_request_affects_only_its_session() {
     let mut log = Log::new(2);
-    let kept = log.request(1, 1, 0);
-    log.apply_one(kept.clone());
+    let cached = log.request(1, 1, 0);
+    log.apply_one(cached.clone());
     for (sequence, acked, answer) in [
         (u64::MAX, 0, CommandResult::OutOfWindow),
         (0, 0, CommandResult::Stale),
@@ -186,7 +186,7 @@ fn invalid_request_affects_only_its_session() {
         let request = log.request(0, sequence, acked);
         assert_eq!(log.apply_one(request), answer, "sequence {sequence}, acked {acked}");
     }
-    assert_eq!(log.apply_one(kept), reply(1, false));
+    assert_eq!(log.apply_one(cached), reply(1, false));
     log.sessions.push(SessionId { index: Index(u64::MAX), position: u32::MAX });
     let of_unknown_session = log.request(2, 1, 0);
     assert_eq!(log.apply_one(of_unknown_session), CommandResult::Expired);
@@ -221,9 +221,9 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.machine.sessions(), 0, "at the maximum log time, sessions expire without an endless loop");
 }
 
-/// A stamp of `round`. Its leader had executed the log up to `since` when it began to issue log time.
-fn stamp(round: u64, since: u64, time: u64) -> Stamp {
-    Stamp { time: Time(time), view: View { round, node: NodeId(1) }, since: Index(since) }
+/// A stamp of `round`. Its leader had executed the log up to `base_index` when it began to issue log time.
+fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
+    Stamp { time: Time(time), view: View { round, node: NodeId(1) }, base_index: Index(base_index) }
 }
 
 #[test]
@@ -249,9 +249,9 @@ fn stamp_of_stale_leader_does_not_age_sessions() {
 #[test]
 fn a_refused_request_keeps_its_session_alive() {
     let mut log = Log::new(1);
-    let (stale, beyond) = (log.request(0, 0, 0), log.request(0, 1000, 0));
+    let (stale, out_of_window) = (log.request(0, 0, 0), log.request(0, 1000, 0));
     log.apply(60, &[stale]);
-    log.apply(120, &[beyond]);
+    log.apply(120, &[out_of_window]);
     log.apply(219, &[]);
     assert_eq!(log.machine.sessions(), 1);
     log.apply(220, &[]);
@@ -291,21 +291,23 @@ fn reply_over_cache_limit_is_abridged_on_retry() {
     let id = SessionId { index: Index(1), position: 0 };
     sessions.register(id, Time(0));
     let long = vec![7; CACHED_REPLY_BYTES_MAX - 10];
-    sessions.with(id, Time(0), |session, room| session.keep(Sequence(1), Revision(1), &long, room, |_| ()));
-    sessions.with(id, Time(0), |session, room| {
-        assert_eq!(room, 10);
-        session.keep(Sequence(2), Revision(2), &[0; 39], room, |brief| brief.extend_from_slice(b"brief"));
-        session.keep(Sequence(3), Revision(2), &[0; 38], room, |_| panic!("short replies are always kept"));
-        let kept = |sequence| match session.look_up(Sequence(sequence)) {
-            Lookup::Cached(kept) => kept.clone(),
-            _ => panic!("{sequence} is kept in some form"),
+    sessions.with_replies(id, Time(0), |session, free_bytes| {
+        session.insert(Sequence(1), Revision(1), &long, free_bytes, |_| ())
+    });
+    sessions.with_replies(id, Time(0), |session, free_bytes| {
+        assert_eq!(free_bytes, 10);
+        session.insert(Sequence(2), Revision(2), &[0; 39], free_bytes, |brief| brief.extend_from_slice(b"brief"));
+        session.insert(Sequence(3), Revision(2), &[0; 38], free_bytes, |_| panic!("short replies are always cached"));
+        let cached = |sequence| match session.look_up(Sequence(sequence)) {
+            Lookup::Cached(cached) => cached.clone(),
+            _ => panic!("{sequence} is cached in some form"),
         };
-        assert_eq!((kept(2).revision(), kept(2).payload().bytes()), (Revision(2), &b"brief"[..]));
-        assert_eq!(kept(3).payload().bytes(), [0; 38]);
+        assert_eq!((cached(2).revision(), cached(2).payload().bytes()), (Revision(2), &b"brief"[..]));
+        assert_eq!(cached(3).payload().bytes(), [0; 38]);
     });
     assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
-    sessions.with(id, Time(0), |session, _| session.acknowledge(Sequence(1)));
-    sessions.with(id, Time(0), |_, room| assert_eq!(room, CACHED_REPLY_BYTES_MAX));
+    sessions.with_replies(id, Time(0), |session, _| session.acknowledge(Sequence(1)));
+    sessions.with_replies(id, Time(0), |_, free_bytes| assert_eq!(free_bytes, CACHED_REPLY_BYTES_MAX));
     assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
 }
 
@@ -318,13 +320,13 @@ fn the_replies_of_one_batch_are_bounded() {
     }
     let batch = batch.finish(Stamp::without_leader(Time(0)));
     let answers = log.apply_batch(&batch);
-    let fitting = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
-    assert_eq!(log.executed(), fitting);
-    assert!(answers[..fitting].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
-    assert!(answers[fitting..].iter().all(|answer| *answer == CommandResult::Overloaded));
+    let admitted_count = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
+    assert_eq!(log.executed(), admitted_count);
+    assert!(answers[..admitted_count].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
+    assert!(answers[admitted_count..].iter().all(|answer| *answer == CommandResult::Overloaded));
     // A refused request was not executed, and may be retried.
     log.apply_batch(&batch);
-    assert_eq!(log.executed(), 2 * fitting);
+    assert_eq!(log.executed(), 2 * admitted_count);
 }
 
 #[test]
@@ -360,8 +362,8 @@ fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -
             }
         });
     }
-    let (round, since) = (u64::from(rng.next_u32() % 3), u64::from(rng.next_u32() % 300));
-    batch.finish(stamp(round, since, time))
+    let (round, base_index) = (u64::from(rng.next_u32() % 3), u64::from(rng.next_u32() % 300));
+    batch.finish(stamp(round, base_index, time))
 }
 
 #[test]
@@ -396,7 +398,7 @@ fn same_batches_give_same_state_and_hash() {
 }
 
 #[test]
-fn f19_no_small_number_counts_as_seen() {
+fn f19_lowest_sequence_number_is_not_treated_as_duplicate() {
     let mut log = Log::new(2);
     for session in [0, 1] {
         let request = log.request(session, 1, 0);
@@ -411,7 +413,7 @@ fn f19_no_small_number_counts_as_seen() {
 }
 
 #[test]
-fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
+fn f20_session_ids_are_unique_and_replies_are_not_shared() {
     let mut log = Log::new(1);
     let first = log.request(0, 1, 0);
     assert_eq!(log.apply_one(first), reply(1, true));

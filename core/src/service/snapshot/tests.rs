@@ -4,12 +4,12 @@ use super::*;
 use crate::{batch::Batch, ids::DiskNonce, service::tape::Tape, time::Time};
 use alloc::vec;
 
-struct Load {
+struct Fixture {
     machine: Machine<Tape>,
     history: ConfigurationHistory,
 }
 
-impl Load {
+impl Fixture {
     fn new() -> Self {
         let configuration = Configuration::new(ConfigurationDraft::default()).unwrap();
         let machine = Machine::new(Tape::default(), configuration.session_ttl());
@@ -23,7 +23,7 @@ impl Load {
     fn snapshot(&mut self) -> Vec<Vec<u8>> {
         let mut snapshot = Snapshotter::begin(&mut self.machine, &self.history);
         core::iter::from_fn(|| {
-            (!snapshot.is_over()).then(|| snapshot.block(&mut self.machine, 1 << 20, <[u8]>::to_vec))
+            (!snapshot.is_finished()).then(|| snapshot.block(&mut self.machine, 1 << 20, <[u8]>::to_vec))
         })
         .flatten()
         .collect()
@@ -32,42 +32,42 @@ impl Load {
 
 #[test]
 fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
-    let mut load = Load::new();
-    load.apply();
-    let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-    let genesis = load.history.latest().clone();
-    for (at, epoch, named) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
+    let mut fixture = Fixture::new();
+    fixture.apply();
+    let (index, state_hash) = (fixture.machine.applied(), fixture.machine.state_hash());
+    let genesis = fixture.history.latest().clone();
+    for (at, epoch, detail_count) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
-        let (disks, addresses) = (vec![DiskNonce(1); named.min(1)], vec![Default::default(); named / 2]);
-        let change = Change { epoch: Epoch(epoch), level: named.max(1) as u32, draft, disks, addresses };
-        load.history.observe(Index(at), &Batch::change(&change));
-        let blocks = load.snapshot();
-        let mut restorer = Restorer::begin(&load.machine, &genesis);
-        let restored = restorer.take(&blocks[0]).and_then(|()| restorer.finish(index, state_hash));
-        assert_eq!(restored.map(|(_, history)| history), Ok(load.history.clone()), "{epoch}");
+        let (disks, addresses) = (vec![DiskNonce(1); detail_count.min(1)], vec![Default::default(); detail_count / 2]);
+        let change = Change { epoch: Epoch(epoch), level: detail_count.max(1) as u32, draft, disks, addresses };
+        fixture.history.observe(Index(at), &Batch::change(&change));
+        let blocks = fixture.snapshot();
+        let mut restorer = Restorer::begin(&fixture.machine, &genesis);
+        let restored = restorer.feed(&blocks[0]).and_then(|()| restorer.finish(index, state_hash));
+        assert_eq!(restored.map(|(_, history)| history), Ok(fixture.history.clone()), "{epoch}");
     }
-    assert_eq!(load.history.parts().len(), 2);
-    let blocks = load.snapshot();
+    assert_eq!(fixture.history.parts().len(), 2);
+    let blocks = fixture.snapshot();
     let other = Configuration::new(ConfigurationDraft { application: "counter".into(), ..Default::default() }).unwrap();
-    assert_eq!(Restorer::begin(&load.machine, &other).take(&blocks[0]), Err(SnapshotError), "a foreign snapshot");
+    assert_eq!(Restorer::begin(&fixture.machine, &other).feed(&blocks[0]), Err(SnapshotError), "a foreign snapshot");
 }
 
 #[test]
 fn snapshot_with_overflowing_counter_is_rejected() {
-    let load = Load::new();
+    let fixture = Fixture::new();
     let configurations: Vec<_> =
-        load.history.parts().into_iter().map(|(first, change)| (first, change.draft)).collect();
+        fixture.history.parts().into_iter().map(|(first, change)| (first, change.draft)).collect();
     let restore = |head: Head, parts: &[Vec<u8>]| {
         let mut stream = vec![];
         for part in [postcard::to_allocvec(&head).unwrap()].iter().chain(parts) {
             stream.extend((part.len() as u32).to_le_bytes());
             stream.extend(part);
         }
-        Restorer::begin(&load.machine, load.history.latest()).take(&stream)
+        Restorer::begin(&fixture.machine, fixture.history.latest()).feed(&stream)
     };
     let head = |index, time| {
         let (index, log_time) = (Index(index), Time(time));
-        Head { index, log_time, configurations: configurations.clone(), counting: StampFilter::ZERO }
+        Head { index, log_time, configurations: configurations.clone(), stamp_filter: StampFilter::ZERO }
     };
     assert_eq!(restore(head(SNAPSHOT_COUNTER_MAX, SNAPSHOT_COUNTER_MAX), &[]), Ok(()));
     for [index, time] in [[SNAPSHOT_COUNTER_MAX + 1, 0], [0, SNAPSHOT_COUNTER_MAX + 1]] {

@@ -28,7 +28,7 @@ pub const FORMAT: &str = "ios-backup-2";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.
-const BLOCK: u64 = 512;
+const ALIGNMENT_BYTES: u64 = 512;
 
 /// The first line of a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,7 +95,7 @@ impl Encoder {
 
     /// Encodes the next block of the snapshot. Returns the next bytes of the file, which may be empty.
     pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
-        self.filter.take(block).inspect(|bytes| self.checksum.add(bytes))
+        self.filter.feed(block).inspect(|bytes| self.checksum.add(bytes))
     }
 
     /// Returns the last bytes of the file.
@@ -128,7 +128,7 @@ impl Checksum {
 
     /// Returns the empty lines and the SHA-256.
     pub fn end(mut self) -> Vec<u8> {
-        let mut end = vec![b'\n'; (self.length.next_multiple_of(BLOCK) - self.length) as usize];
+        let mut end = vec![b'\n'; (self.length.next_multiple_of(ALIGNMENT_BYTES) - self.length) as usize];
         self.hash.update(&end);
         end.extend_from_slice(&self.hash.finalize());
         end

@@ -16,7 +16,7 @@ pub struct ClaimOptions {
     /// The lease's time to live. A client that disappears holds the claim at most this long.
     pub ttl: Span,
     /// The deadline for acquiring the claim.
-    pub give_up: Time,
+    pub acquire_deadline: Time,
 }
 
 /// A claim that is held.
@@ -36,7 +36,7 @@ pub enum End {
     /// The claim was held, but was not refreshed in time, or its lease or key was deleted.
     Lost,
     /// The claim was not acquired before its deadline.
-    GivenUp,
+    TimedOut,
     /// The claim cannot be acquired.
     Failed(String),
 }
@@ -48,9 +48,9 @@ pub enum End {
 pub struct Claim {
     lease: LeaseKeeper,
     waiter: Option<Waiter>,
-    give_up: Time,
+    acquire_deadline: Time,
     /// The last report about the claim's state.
-    reported: Option<Report>,
+    last_report: Option<Report>,
     is_finished: bool,
 }
 
@@ -65,22 +65,22 @@ impl Claim {
         Self {
             lease: LeaseKeeper::new(options.ttl, seed),
             waiter: options.target.map(Waiter::new),
-            give_up: options.give_up,
-            reported: None,
+            acquire_deadline: options.acquire_deadline,
+            last_report: None,
             is_finished: false,
         }
     }
 
     /// The most recently reported [`Holding`], if the claim is held.
     fn holding(&self) -> Option<&Holding> {
-        match &self.reported {
+        match &self.last_report {
             Some(Report::Held(holding) | Report::Unconfirmed(holding)) => Some(holding),
             _ => None,
         }
     }
 
     fn has_ended(&self) -> bool {
-        matches!(self.reported, Some(Report::Ended(_)))
+        matches!(self.last_report, Some(Report::Ended(_)))
     }
 
     fn end(&mut self, context: &mut StepContext, end: End) {
@@ -95,8 +95,8 @@ impl Claim {
     }
 
     fn report(&mut self, context: &mut StepContext, report: Report) {
-        if self.reported.as_ref() != Some(&report) {
-            self.reported = Some(report.clone());
+        if self.last_report.as_ref() != Some(&report) {
+            self.last_report = Some(report.clone());
             context.report(report);
         }
     }
@@ -114,8 +114,8 @@ impl Claim {
                     Err(WaitError::Fatal(why)) => self.end(context, End::Failed(why)),
                 }
             }
-            (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.deleted(watch, &payload),
-            (RecipeInput::WatchEnded { watch }, Some(waiter)) => waiter.watch_ended(watch),
+            (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.on_deletions(watch, &payload),
+            (RecipeInput::WatchEnded { watch }, Some(waiter)) => waiter.on_watch_ended(watch),
             (RecipeInput::Proclaim { value }, Some(waiter)) => waiter.set_value(value),
             (RecipeInput::Release, _) => self.end(context, End::Released),
             _ => {}
@@ -130,7 +130,7 @@ impl Claim {
         }
         let fence = self.waiter.as_ref().and_then(Waiter::fence).cloned();
         let is_holder = self.waiter.is_none() || fence.is_some();
-        let until = self.lease.until();
+        let until = self.lease.valid_until();
         let now_held = lease.filter(|_| is_holder && context.now < until).map(|lease| Holding { lease, fence, until });
         match (self.holding(), now_held) {
             (Some(before), Some(now)) if (before.lease, &before.fence) != (now.lease, &now.fence) => {
@@ -141,10 +141,10 @@ impl Claim {
             }
             (_, Some(holding)) => self.report(context, Report::Held(holding)),
             (Some(_), None) => self.end(context, End::Lost),
-            (None, None) if self.give_up <= context.now => self.end(context, End::GivenUp),
+            (None, None) if self.acquire_deadline <= context.now => self.end(context, End::TimedOut),
             (None, None) => {
-                if let Some(behind) = self.waiter.as_ref().and_then(Waiter::behind).cloned() {
-                    self.report(context, Report::Waiting { behind });
+                if let Some(predecessor) = self.waiter.as_ref().and_then(Waiter::predecessor).cloned() {
+                    self.report(context, Report::Waiting { predecessor });
                 }
             }
         }
@@ -175,11 +175,11 @@ impl Recipe for Claim {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let change = match &self.reported {
+        let change = match &self.last_report {
             Some(Report::Ended(_)) => return self.lease.deadline(),
             Some(Report::Held(holding)) => holding.until.min(self.lease.unconfirmed_at()),
             Some(Report::Unconfirmed(holding)) => holding.until,
-            _ => self.give_up,
+            _ => self.acquire_deadline,
         };
         let waiter = self.waiter.as_ref().and_then(Waiter::deadline);
         [self.lease.deadline(), waiter, Some(change)].into_iter().flatten().min().filter(|time| *time != Time::NEVER)

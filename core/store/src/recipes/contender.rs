@@ -27,7 +27,7 @@ const RELEASE_TIMEOUT: Span = Span::secs(600);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContenderState {
     /// The contender has written nothing.
-    Outside,
+    NotQueued,
     /// Its key exists, or may exist.
     Queued,
     Won(Fence),
@@ -52,7 +52,12 @@ pub struct Contender {
 impl Contender {
     pub fn new(name: Bytes, value: Bytes, lease: LeaseId) -> Self {
         let target = Target::election(name, value);
-        Self { key: target.key(lease), waiter: Waiter::etcd_compatible(target), lease, state: ContenderState::Outside }
+        Self {
+            key: target.key(lease),
+            waiter: Waiter::etcd_compatible(target),
+            lease,
+            state: ContenderState::NotQueued,
+        }
     }
 
     pub fn state(&self) -> &ContenderState {
@@ -60,7 +65,7 @@ impl Contender {
     }
 
     fn is_waiting(&self) -> bool {
-        matches!(self.state, ContenderState::Outside | ContenderState::Queued)
+        matches!(self.state, ContenderState::NotQueued | ContenderState::Queued)
     }
 
     fn complete(&mut self, context: &mut StepContext, request: OperationId, outcome: &Outcome) -> ContenderState {
@@ -75,7 +80,7 @@ impl Contender {
             _ if is_refused => ContenderState::Failed,
             (_, Some(fence)) if self.waiter.is_idle() => ContenderState::Won(fence.clone()),
             _ if self.waiter.may_have_key() => ContenderState::Queued,
-            _ => ContenderState::Outside,
+            _ => ContenderState::NotQueued,
         }
     }
 
@@ -100,8 +105,8 @@ impl Recipe for Contender {
             RecipeInput::Release if self.state != ContenderState::Released => self.release(context),
             _ if !self.is_waiting() => {}
             RecipeInput::Outcome { request, outcome } => self.state = self.complete(context, request, &outcome),
-            RecipeInput::Events { watch, payload } => self.waiter.deleted(watch, &payload),
-            RecipeInput::WatchEnded { watch } => self.waiter.watch_ended(watch),
+            RecipeInput::Events { watch, payload } => self.waiter.on_deletions(watch, &payload),
+            RecipeInput::WatchEnded { watch } => self.waiter.on_watch_ended(watch),
             RecipeInput::Proclaim { value } => self.waiter.set_value(value),
             RecipeInput::Wake | RecipeInput::Release => {}
         }

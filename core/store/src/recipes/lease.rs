@@ -6,7 +6,7 @@
 //! interruption. If a grant is executed after the client has abandoned it, it leaves a lease without keys, which
 //! expires.
 
-use super::requests::{Answer, Requests, StepContext, unexpected};
+use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(super) struct LeaseKeeper {
     stage: LeaseStage,
     requests: Requests,
     /// The lease is held until this time. Zero before it is known to exist.
-    until: Time,
+    valid_until: Time,
     /// When the oldest unacknowledged refresh was sent.
     unacknowledged_since: Option<Time>,
     rng: ChaCha8Rng,
@@ -49,16 +49,24 @@ impl LeaseKeeper {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let lease = random_lease_id(&mut rng);
         let requests = Requests::new(0);
-        Self { ttl, lease, stage: LeaseStage::Grant, requests, until: Time::ZERO, unacknowledged_since: None, rng }
+        Self {
+            ttl,
+            lease,
+            stage: LeaseStage::Grant,
+            requests,
+            valid_until: Time::ZERO,
+            unacknowledged_since: None,
+            rng,
+        }
     }
 
     /// The lease, once it is known to exist.
     pub fn lease(&self) -> Option<LeaseId> {
-        (self.until > Time::ZERO).then_some(self.lease)
+        (self.valid_until > Time::ZERO).then_some(self.lease)
     }
 
-    pub fn until(&self) -> Time {
-        self.until
+    pub fn valid_until(&self) -> Time {
+        self.valid_until
     }
 
     /// The time at which the lease becomes unconfirmed, unless an answer arrives first.
@@ -79,15 +87,15 @@ impl LeaseKeeper {
     pub fn replace(&mut self) {
         self.lease = random_lease_id(&mut self.rng);
         self.stage = LeaseStage::Grant;
-        self.until = Time::ZERO;
+        self.valid_until = Time::ZERO;
         self.unacknowledged_since = None;
-        self.requests.forget();
+        self.requests.abandon();
     }
 
     /// Ends the lease and, with it, its keys.
     pub fn revoke(&mut self, now: Time) {
         if self.stage != LeaseStage::Grant {
-            self.requests.forget();
+            self.requests.abandon();
         } else if !self.requests.is_pending() {
             self.stage = LeaseStage::Finished;
             return;
@@ -109,7 +117,9 @@ impl LeaseKeeper {
                 self.unacknowledged_since.get_or_insert(context.now);
                 (Operation::Refresh { leases: List::new(&leases) }, self.refresh_interval())
             }
-            LeaseStage::Revoke(until) if context.now < until => (Operation::Revoke { lease }, until.since(context.now)),
+            LeaseStage::Revoke(deadline) if context.now < deadline => {
+                (Operation::Revoke { lease }, deadline.since(context.now))
+            }
             LeaseStage::Revoke(_) | LeaseStage::Finished => return self.stage = LeaseStage::Finished,
         };
         self.requests.submit(context, ExecutionMode::Write, Bytes::from(encode_list(&[operation])), timeout);
@@ -130,8 +140,8 @@ impl LeaseKeeper {
             (LeaseStage::Revoke(_) | LeaseStage::Finished, _) => self.stage = LeaseStage::Finished,
             (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => self.confirm(sent, ttl),
             (LeaseStage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
-            (LeaseStage::Grant, Answer::Failed { unknown, .. }) => {
-                if unknown {
+            (LeaseStage::Grant, Answer::Failed { is_outcome_unknown, .. }) => {
+                if is_outcome_unknown {
                     self.stage = LeaseStage::Refresh;
                 }
             }
@@ -143,7 +153,7 @@ impl LeaseKeeper {
             (LeaseStage::Refresh, Answer::Failed { .. }) => {}
             (_, Answer::Refused(error)) => return Err(error.to_string()),
             (_, Answer::Fatal(why)) => return Err(why),
-            (_, Answer::Done(..)) => return Err(unexpected()),
+            (_, Answer::Done(..)) => return Err(unexpected_answer()),
         }
         Ok(())
     }
@@ -152,7 +162,7 @@ impl LeaseKeeper {
     fn confirm(&mut self, sent: Time, ttl: Span) {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;
-        self.until = sent + Span(ttl.0 / 100).times(99);
+        self.valid_until = sent + Span(ttl.0 / 100).times(99);
         self.unacknowledged_since = None;
         self.requests.wait_until(sent + self.refresh_interval());
     }

@@ -101,14 +101,14 @@ pub enum RecipeOutput {
 /// An event for the application.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Report {
-    /// Other claims are ahead in the queue. `behind` is the key just ahead of this one.
-    Waiting { behind: Bytes },
+    /// Other claims are ahead in the queue. `predecessor` is the key just ahead of this one.
+    Waiting { predecessor: Bytes },
     /// The claim is held until the time in the `Holding`. Reported again after each refresh.
     Held(Holding),
     /// The claim is still held, but a refresh has gone unanswered for a third of the time to live.
     Unconfirmed(Holding),
     /// A request has failed and will be retried.
-    Repeating { why: String },
+    Retrying { why: String },
     /// The value in the claim's key was replaced, at this revision.
     Proclaimed { revision: Revision },
     /// The new value was refused, and the claim keeps the previous value.

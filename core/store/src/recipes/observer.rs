@@ -5,10 +5,10 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, StepContext, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
     waiter::name_in_use,
 };
-use crate::{By, Keys, Operation, Order, Pair, Range, Watch, codec::encode_list};
+use crate::{Keys, Operation, Order, Pair, Range, SortBy, Watch, codec::encode_list};
 use alloc::{
     string::{String, ToString},
     vec::Vec,
@@ -48,7 +48,7 @@ pub struct Observer {
     requests: Requests,
     watcher: Watcher,
     /// The last report. `None` before the first one, `Some(None)` if there was no leader.
-    reported: Option<Option<Leader>>,
+    last_report: Option<Option<Leader>>,
     stage: ObserverStage,
 }
 
@@ -67,13 +67,13 @@ impl Observer {
             accepts_any_key: false,
             requests,
             watcher,
-            reported: None,
+            last_report: None,
             stage: ObserverStage::Read,
         }
     }
 
     /// An observer that, like etcd, treats the oldest key as the leader even if it has no lease.
-    pub fn of_any_key(name: &[u8]) -> Self {
+    pub fn etcd_compatible(name: &[u8]) -> Self {
         Self { accepts_any_key: true, ..Self::new(name) }
     }
 
@@ -93,27 +93,27 @@ impl Observer {
                 let leader =
                     |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
                 match found.first().map(leader).transpose() {
-                    Ok(leader) => return self.read(context, leader, revision.next()),
+                    Ok(leader) => return self.report_and_watch(context, leader, revision.next()),
                     Err(why) => why,
                 }
             }
-            Answer::Done(..) => unexpected(),
+            Answer::Done(..) => unexpected_answer(),
             Answer::Refused(error) => error.to_string(),
             Answer::Fatal(why) => why,
         };
         self.end(context, End::Failed(failure));
     }
 
-    fn read(&mut self, context: &mut StepContext, leader: Option<Leader>, next: Revision) {
+    fn report_and_watch(&mut self, context: &mut StepContext, leader: Option<Leader>, from: Revision) {
         self.stage = ObserverStage::Watch;
         let mut end = Vec::new();
         let watch = match &leader {
             Some(leader) => Watch::new(Keys::One(&leader.fence.key)),
             None => Watch { no_deletes: true, ..Watch::new(Keys::with_prefix(&self.prefix, b"", &mut end)) },
         };
-        self.watcher.open(context, watch, next);
-        if self.reported.as_ref() != Some(&leader) {
-            self.reported = Some(leader.clone());
+        self.watcher.open(context, watch, from);
+        if self.last_report.as_ref() != Some(&leader) {
+            self.last_report = Some(leader.clone());
             context.report(Report::Leader(leader));
         }
     }
@@ -134,16 +134,16 @@ impl Recipe for Observer {
             RecipeInput::Events { watch, payload } if self.watcher.is_open(watch) && !payload.is_empty() => {
                 self.stage = ObserverStage::Read;
             }
-            RecipeInput::WatchEnded { watch } if self.watcher.ended(watch) => self.stage = ObserverStage::Read,
+            RecipeInput::WatchEnded { watch } if self.watcher.on_ended(watch) => self.stage = ObserverStage::Read,
             RecipeInput::Release => self.end(context, End::Released),
             _ => {}
         }
         if self.stage == ObserverStage::Read && self.requests.is_ready(now) {
             let mut end = Vec::new();
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
-            let order = Order { by: By::Created, descending: false };
+            let order = Order { by: SortBy::Created, descending: false };
             let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(context, READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
+            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
         }
     }
 

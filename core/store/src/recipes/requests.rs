@@ -1,7 +1,7 @@
 //! Helpers for recipes: sending one request at a time, keeping one watch open, and classifying outcomes.
 
 use super::{RecipeOutput, Report};
-use crate::{Brief, ExecutionError, Reply, Watch};
+use crate::{BriefReply, ExecutionError, Reply, Watch};
 use alloc::{
     string::{String, ToString},
     vec::Vec,
@@ -34,22 +34,22 @@ impl StepContext<'_> {
 /// A sequence of requests. The next one is sent when the previous one has completed.
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
-    last: OperationId,
+    last_id: OperationId,
     /// When the pending request was sent. `None` if no request is pending.
-    pending: Option<Time>,
+    pending_since: Option<Time>,
     /// Nothing is sent before this time.
-    next: Time,
+    not_before: Time,
 }
 
 impl Requests {
     /// A recipe with two sequences uses odd request ids for one and even ids for the other, so they never collide.
     pub fn new(parity: u64) -> Self {
-        Self { last: OperationId(parity), pending: None, next: Time::ZERO }
+        Self { last_id: OperationId(parity), pending_since: None, not_before: Time::ZERO }
     }
 
     /// When the next request may be sent. `None` while a request is pending.
     pub fn ready_at(&self) -> Option<Time> {
-        self.pending.is_none().then_some(self.next)
+        self.pending_since.is_none().then_some(self.not_before)
     }
 
     pub fn is_ready(&self, now: Time) -> bool {
@@ -57,26 +57,26 @@ impl Requests {
     }
 
     pub fn is_pending(&self) -> bool {
-        self.pending.is_some()
+        self.pending_since.is_some()
     }
 
     /// Sends nothing before this time.
-    pub fn wait_until(&mut self, next: Time) {
-        self.next = next;
+    pub fn wait_until(&mut self, time: Time) {
+        self.not_before = time;
     }
 
     /// Ignores the outcome of the pending request, and lets the next one be sent at once.
-    pub fn forget(&mut self) {
-        self.pending = None;
-        self.next = Time::ZERO;
+    pub fn abandon(&mut self) {
+        self.pending_since = None;
+        self.not_before = Time::ZERO;
     }
 
     /// Sends a request. This attempt times out after `timeout` or [`ATTEMPT_TIMEOUT`], whichever is shorter.
     pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
-        self.last.0 += 2;
-        self.pending = Some(context.now);
+        self.last_id.0 += 2;
+        self.pending_since = Some(context.now);
         let deadline = context.now + timeout.min(ATTEMPT_TIMEOUT);
-        context.out.push(RecipeOutput::Submit { request: self.last, execution_mode, payload, deadline });
+        context.out.push(RecipeOutput::Submit { request: self.last_id, execution_mode, payload, deadline });
     }
 
     /// Completes the pending request if `request` is its id. Returns the time at which it was sent, and the answer.
@@ -86,12 +86,12 @@ impl Requests {
         request: OperationId,
         outcome: &'a Outcome,
     ) -> Option<(Time, Answer<'a>)> {
-        let sent_at = self.pending.take_if(|_| request == self.last)?;
+        let sent_at = self.pending_since.take_if(|_| request == self.last_id)?;
         let answer = Answer::of(outcome);
-        self.next = Time::ZERO;
+        self.not_before = Time::ZERO;
         if let Answer::Failed { why, .. } = &answer {
-            self.next = sent_at + RETRY_DELAY;
-            context.report(Report::Repeating { why: why.clone() });
+            self.not_before = sent_at + RETRY_DELAY;
+            context.report(Report::Retrying { why: why.clone() });
         }
         Some((sent_at, answer))
     }
@@ -100,44 +100,43 @@ impl Requests {
 /// The watch of a recipe. Opening a new watch ends the previous one.
 #[derive(Clone, Debug)]
 pub(super) struct Watcher {
-    last: WatchId,
+    last_id: WatchId,
     is_open: bool,
 }
 
 impl Default for Watcher {
     fn default() -> Self {
-        Self { last: WatchId(0), is_open: false }
+        Self { last_id: WatchId(0), is_open: false }
     }
 }
 
 impl Watcher {
     pub fn open(&mut self, context: &mut StepContext, watch: Watch<'_>, from: Revision) {
         self.close(context);
-        self.last.0 += 1;
+        self.last_id.0 += 1;
         self.is_open = true;
-        context.out.push(RecipeOutput::Watch { watch: self.last, payload: watch.to_bytes(), from });
+        context.out.push(RecipeOutput::Watch { watch: self.last_id, payload: watch.to_bytes(), from });
     }
 
     pub fn close(&mut self, context: &mut StepContext) {
         if core::mem::take(&mut self.is_open) {
-            context.out.push(RecipeOutput::EndWatch { watch: self.last });
+            context.out.push(RecipeOutput::EndWatch { watch: self.last_id });
         }
     }
 
     pub fn is_open(&self, watch: WatchId) -> bool {
-        self.is_open && watch == self.last
+        self.is_open && watch == self.last_id
     }
 
     /// Records that the cluster has ended `watch`. Returns whether that watch was open.
-    pub fn ended(&mut self, watch: WatchId) -> bool {
+    pub fn on_ended(&mut self, watch: WatchId) -> bool {
         let was_open = self.is_open(watch);
         self.is_open &= !was_open;
         was_open
     }
 }
 
-/// A linearizable read.
-pub(super) const READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
+pub(super) const LINEARIZABLE_READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
 /// What an outcome means to a recipe.
 #[derive(Debug)]
@@ -145,9 +144,9 @@ pub(super) enum Answer<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
     Refused(ExecutionError),
-    /// The request can be retried. It may have taken effect only if `unknown` is set.
+    /// The request can be retried. It may have taken effect only if `is_outcome_unknown` is set.
     Failed {
-        unknown: bool,
+        is_outcome_unknown: bool,
         why: String,
     },
     /// A retry would fail too.
@@ -161,21 +160,23 @@ impl<'a> Answer<'a> {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Refused(error)) => Answer::Refused(error),
                 // The results are lost. A retry will see whatever state this request has left.
-                Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
-                _ => Answer::Fatal(unexpected()),
+                Ok(Reply::Brief(brief)) => {
+                    Answer::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
+                }
+                _ => Answer::Fatal(unexpected_answer()),
             },
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 Answer::Fatal(why.to_string())
             }
             // Retry even after an answer from another cluster: in an outage, a misconfigured endpoint might be the only
             // one that answers.
-            Outcome::NotDone { why } => Answer::Failed { unknown: false, why: why.to_string() },
-            Outcome::Unknown { why } => Answer::Failed { unknown: true, why: why.to_string() },
+            Outcome::NotDone { why } => Answer::Failed { is_outcome_unknown: false, why: why.to_string() },
+            Outcome::Unknown { why } => Answer::Failed { is_outcome_unknown: true, why: why.to_string() },
         }
     }
 }
 
 /// The error for an answer that does not match its request.
-pub(super) fn unexpected() -> String {
+pub(super) fn unexpected_answer() -> String {
     "unexpected answer: is this a cluster with a key-value store?".to_string()
 }

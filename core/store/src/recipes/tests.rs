@@ -10,7 +10,7 @@ use iosdb_core::{
     Index, Span,
     client::{WhyNotDone, WhyUnknown},
     message::Refusal,
-    service::{Applied, Service},
+    service::{ApplyContext, Service},
 };
 
 const TTL: Span = Span::secs(9);
@@ -31,7 +31,7 @@ struct Client {
 }
 
 fn claim(target: Option<Target>, seed: u64) -> Claim {
-    Claim::new(ClaimOptions { target, ttl: TTL, give_up: Time::ZERO + Span::secs(60) }, seed)
+    Claim::new(ClaimOptions { target, ttl: TTL, acquire_deadline: Time::ZERO + Span::secs(60) }, seed)
 }
 
 impl Harness {
@@ -70,7 +70,7 @@ impl Harness {
 
     fn execute(&mut self, request: &[u8]) -> Bytes {
         self.index += 1;
-        let at = Applied { index: Index(self.index), position: 0, log_time: self.now, caller: Default::default() };
+        let at = ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: Default::default() };
         self.store.advance(&at);
         let mut reply = Vec::new();
         self.store.apply(&at, request, &mut reply);
@@ -102,13 +102,13 @@ impl Harness {
     fn answer_briefly(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
-        self.store.abridge(&reply, &mut brief);
+        self.store.write_brief_reply(&reply, &mut brief);
         let outcome = Outcome::Done { revision: self.store.revision(), reply: Bytes::from(brief) };
         self.input(client, "gets a brief answer", RecipeInput::Outcome { request, outcome })
     }
 
     /// All requests of a client are executed and answered.
-    fn settle(&mut self, client: usize) -> &mut Self {
+    fn answer_all(&mut self, client: usize) -> &mut Self {
         while !self.clients[client].requests.is_empty() {
             self.answer(client);
         }
@@ -116,7 +116,7 @@ impl Harness {
     }
 
     /// The first request of a client gets no answer. `executed` says whether it took effect.
-    fn lose(&mut self, client: usize, executed: bool) -> &mut Self {
+    fn lose_answer(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
             self.execute(&payload);
@@ -244,7 +244,7 @@ fn describe_operation(operation: &Operation<'_>) -> String {
 #[test]
 fn uncontended_lock_takes_two_requests_and_release_one() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0).check(expect![[r#"
+    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -254,7 +254,7 @@ fn uncontended_lock_takes_two_requests_and_release_one() {
           held until 8910ms with token 2
     "#]]);
     assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease id is in lower-case hex, as in etcd");
-    harness.release(0).settle(0).check(expect![[r#"
+    harness.release(0).answer_all(0).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -269,11 +269,11 @@ fn uncontended_lock_takes_two_requests_and_release_one() {
 fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
     let mut harness = Harness::new();
     for seed in 1..=3 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).answer_all(seed as usize - 1);
     }
     harness.clear();
     // The second participant gives up. The third does not mistake that for its own turn.
-    harness.release(1).settle(1).events(2).settle(2).check(expect![[r#"
+    harness.release(1).answer_all(1).events(2).answer_all(2).check(expect![[r#"
         > b releases
           Ended(Released)
           end the watch
@@ -285,9 +285,9 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
         > c gets an answer
           end the watch
           watch lock/3384a675465206d8 from 6
-          Waiting { behind: b"lock/3384a675465206d8" }
+          Waiting { predecessor: b"lock/3384a675465206d8" }
     "#]]);
-    harness.release(0).settle(0).events(2).settle(2).check(expect![[r#"
+    harness.release(0).answer_all(0).events(2).answer_all(2).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -306,8 +306,8 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
 #[test]
 fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).settle(0).clear();
-    harness.wake(0).answer(0).wake(0).wake(0).lose(0, false).wake(0).settle(0).check(expect![[r#"
+    harness.start(claim(None, 1)).answer_all(0).clear();
+    harness.wake(0).answer(0).wake(0).wake(0).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
         > a wakes at 3s
           Write until 6s: refresh
         > a gets an answer
@@ -317,7 +317,7 @@ fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
         > a wakes at 9s
           unconfirmed until 11910ms
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
           Write until 12s: refresh
         > a wakes at 11910ms
           Ended(Lost)
@@ -331,22 +331,22 @@ fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
 #[test]
 fn refresh_resolves_unknown_grant() {
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose(0, true).wake(0).settle(0).check(expect![[r#"
+    harness.start(claim(None, 1)).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 3020ms: refresh
         > a gets an answer
           held until 8930ms
     "#]]);
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).lose(0, false).wake(0).settle(0).check(expect![[r#"
+    harness.start(claim(None, 1)).lose_answer(0, false).wake(0).answer_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 3020ms: refresh
         > a gets an answer
@@ -357,13 +357,13 @@ fn refresh_resolves_unknown_grant() {
     // If a claim is released while its grant is pending, it waits for the grant's outcome. Otherwise the grant might be
     // executed after the revocation.
     let mut harness = Harness::new();
-    harness.start(claim(None, 1)).release(0).lose(0, true).wake(0).settle(0).check(expect![[r#"
+    harness.start(claim(None, 1)).release(0).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a releases
           Ended(Released)
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: revoke
         > a gets an answer
@@ -375,7 +375,7 @@ fn refresh_resolves_unknown_grant() {
 #[test]
 fn key_without_lease_is_reported_as_error() {
     let mut harness = Harness::new();
-    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
     assert_eq!(harness.keys(), ["lock/forgotten"]);
     harness.check(expect![[r#"
         > a starts
@@ -393,9 +393,9 @@ fn key_without_lease_is_reported_as_error() {
 #[test]
 fn holder_loses_lock_when_its_key_is_deleted() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0).clear();
+    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0).clear();
     let key = harness.store.iter().next().unwrap().key.to_vec();
-    harness.change(Operation::delete(&key)).events(0).settle(0).check(expect![[r#"
+    harness.change(Operation::delete(&key)).events(0).answer_all(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 2 of lock/..lock0
         > a gets an answer
@@ -411,11 +411,11 @@ fn holder_loses_lock_when_its_key_is_deleted() {
 fn waiter_requeues_after_lease_expiry() {
     let mut harness = Harness::new();
     for seed in 1..=2 {
-        harness.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).answer_all(seed as usize - 1);
     }
     let lease = harness.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
     harness.change(Operation::Revoke { lease }).clear();
-    harness.wake(1).settle(1).check(expect![[r#"
+    harness.wake(1).answer_all(1).check(expect![[r#"
         > b wakes at 3s
           Write until 6s: refresh
         > b gets an answer
@@ -431,12 +431,13 @@ fn waiter_requeues_after_lease_expiry() {
 #[test]
 fn wait_times_out_and_leaves_no_key() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0);
-    let options = ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, give_up: Time::ZERO + Span::secs(2) };
-    harness.start(Claim::new(options, 2)).settle(1).clear();
-    harness.wake(1).settle(1).check(expect![[r#"
+    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
+    let options =
+        ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, acquire_deadline: Time::ZERO + Span::secs(2) };
+    harness.start(Claim::new(options, 2)).answer_all(1).clear();
+    harness.wake(1).answer_all(1).check(expect![[r#"
         > b wakes at 2s
-          Ended(GivenUp)
+          Ended(TimedOut)
           end the watch
           Write until 7s: revoke
         > b gets an answer
@@ -449,11 +450,11 @@ fn wait_times_out_and_leaves_no_key() {
 fn semaphore_admits_one_holder_per_permit() {
     let mut harness = Harness::new();
     for seed in 1..=4 {
-        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).answer_all(seed as usize - 1);
     }
-    harness.clear().release(0).settle(0);
+    harness.clear().release(0).answer_all(0);
     for client in [2, 3] {
-        harness.events(client).settle(client);
+        harness.events(client).answer_all(client);
     }
     harness.check(expect![[r#"
         > a releases
@@ -477,9 +478,9 @@ fn claim_fails_if_permit_count_differs_from_holder() {
     for (holder_permits, newcomer_permits) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut harness = Harness::new();
         for seed in 0..3 {
-            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).settle(seed as usize);
+            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).answer_all(seed as usize);
         }
-        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).settle(3);
+        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).answer_all(3);
         assert!(
             harness.script.contains(&format!("the number of permits is {holder_permits} for the holder")),
             "{}",
@@ -493,20 +494,20 @@ fn claim_fails_if_permit_count_differs_from_holder() {
 #[test]
 fn claim_waits_for_conflicting_predecessor_to_leave() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).settle(0);
+    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).answer_all(0);
     harness.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
-    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).settle(2);
+    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).answer_all(2);
     assert!(harness.script.contains("Waiting") && !harness.script.contains("held until"), "{}", harness.script);
-    harness.settle(1).clear().events(2).settle(2);
+    harness.answer_all(1).clear().events(2).answer_all(2);
     assert!(harness.script.contains("held until"), "{}", harness.script);
 }
 
 #[test]
 fn an_observer_reports_leaders_and_their_values() {
     let mut harness = Harness::new();
-    harness.start(Observer::new(b"election")).settle(0);
-    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(1).clear();
-    harness.events(0).settle(0).release(1).settle(1).events(0).settle(0).release(0).check(expect![[r#"
+    harness.start(Observer::new(b"election")).answer_all(0);
+    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(1).clear();
+    harness.events(0).answer_all(0).release(1).answer_all(1).events(0).answer_all(0).release(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 1 of election/..election0
         > a gets an answer
@@ -535,17 +536,17 @@ fn an_observer_reports_leaders_and_their_values() {
 #[test]
 fn delayed_retry_does_not_restore_old_leader_value() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
     harness.proclaim(0, "two");
     let delayed_request = harness.clients[0].requests[0].2.clone();
-    harness.lose(0, false).wake(0).settle(0).proclaim(0, "three").lose(0, true).wake(0).settle(0);
+    harness.lose_answer(0, false).wake(0).answer_all(0).proclaim(0, "three").lose_answer(0, true).wake(0).answer_all(0);
     harness.execute(&delayed_request);
     assert_eq!(harness.store.iter().next().unwrap().value, b"three");
     harness.check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 20ms
           Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets an answer
@@ -553,7 +554,7 @@ fn delayed_retry_does_not_restore_old_leader_value() {
         > a proclaims three
           Write until 5020ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets no answer
-          Repeating { why: "it was sent, but no answer came in time" }
+          Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 40ms
           Write until 5040ms: if election/3384a675465206d8 has Modified(3) then put election/3384a675465206d8=three else read election/3384a675465206d8
         > a gets an answer
@@ -564,8 +565,8 @@ fn delayed_retry_does_not_restore_old_leader_value() {
 #[test]
 fn leader_keeps_previous_value_when_proclaim_is_refused() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
-    harness.proclaim(0, "two").refuse(0).proclaim(0, "three").settle(0).check(expect![[r#"
+    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
+    harness.proclaim(0, "two").refuse(0).proclaim(0, "three").answer_all(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets: not done
@@ -582,20 +583,20 @@ fn leader_keeps_previous_value_when_proclaim_is_refused() {
 fn refused_value_is_not_written_by_delayed_attempt() {
     for is_executed in [false, true] {
         let mut harness = Harness::new();
-        harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+        harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
         harness.proclaim(0, "two");
         let delayed_request = harness.clients[0].requests[0].2.clone();
-        harness.lose(0, is_executed).wake(0).refuse(0).check(expect![[r#"
+        harness.lose_answer(0, is_executed).wake(0).refuse(0).check(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer
-              Repeating { why: "it was sent, but no answer came in time" }
+              Retrying { why: "it was sent, but no answer came in time" }
             > a wakes at 20ms
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets: not done
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
         "#]]);
-        harness.settle(0);
+        harness.answer_all(0);
         harness.execute(&delayed_request);
         let value = harness.store.iter().next().unwrap().value;
         if is_executed {
@@ -618,9 +619,9 @@ fn refused_value_is_not_written_by_delayed_attempt() {
 fn request_is_retried_after_lost_results() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
-    harness.answer_briefly(0).wake(0).settle(0).check(expect![[r#"
+    harness.answer_briefly(0).wake(0).answer_all(0).check(expect![[r#"
         > a gets a brief answer
-          Repeating { why: "done; the results were too long to be kept until the request was repeated" }
+          Retrying { why: "done; the results were too long to cache for a retry" }
         > a wakes at 20ms
           Write until 5020ms: if lock/3384a675465206d8 has Version(0) then put lock/3384a675465206d8=, read 2 of lock/..lock0 else read lock/3384a675465206d8
         > a gets an answer
@@ -634,17 +635,17 @@ fn request_is_retried_after_lost_results() {
 #[test]
 fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
     let mut harness = Harness::new();
-    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0);
-    harness.start(claim(Some(Target::lock("lock")), 2)).settle(1).clear();
+    harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0);
+    harness.start(claim(Some(Target::lock("lock")), 2)).answer_all(1).clear();
     for client in [0, 1] {
         harness.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
-        harness.wake(client).settle(client);
+        harness.wake(client).answer_all(client);
     }
     harness.check(expect![[r#"
         > a wakes at 3s
           Write until 6s: refresh
         > a gets: not done
-          Repeating { why: "e3 belongs to cluster 7" }
+          Retrying { why: "e3 belongs to cluster 7" }
         > a wakes at 3020ms
           Write until 6020ms: refresh
         > a gets an answer
@@ -652,7 +653,7 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
         > b wakes at 3s
           Write until 6s: refresh
         > b gets: not done
-          Repeating { why: "e3 belongs to cluster 7" }
+          Retrying { why: "e3 belongs to cluster 7" }
         > b wakes at 3020ms
           Write until 6020ms: refresh
         > b gets an answer
@@ -661,7 +662,7 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
 
 #[test]
 fn zero_ttl_leaves_time_for_the_grant() {
-    let options = ClaimOptions { target: None, ttl: Span::ZERO, give_up: Time::NEVER };
+    let options = ClaimOptions { target: None, ttl: Span::ZERO, acquire_deadline: Time::NEVER };
     let mut out = Vec::new();
     Claim::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
     assert!(matches!(out[..], [RecipeOutput::Submit { deadline, .. }] if deadline > Time::ZERO), "{out:?}");

@@ -14,11 +14,11 @@
 
 use super::{
     Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, StepContext, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
 };
 use crate::{
-    Attach, By, Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, Range, Relation,
-    Transaction, Watch, codec::encode_list,
+    Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
+    SortBy, Transaction, Watch, codec::encode_list,
 };
 use alloc::{
     format,
@@ -70,7 +70,7 @@ impl Target {
     }
 
     /// The number of permits encoded in `key`, if it differs from this target's. `None` for keys of non-participants.
-    fn other_permits(&self, key: &[u8]) -> Option<u32> {
+    fn conflicting_permits(&self, key: &[u8]) -> Option<u32> {
         let rest = str::from_utf8(key.get(self.name.len() + 1..)?).ok()?;
         let (lease, permits) = rest.split_once(PERMITS_SEPARATOR).unwrap_or((rest, "1"));
         u64::from_str_radix(lease, 16).ok()?;
@@ -118,14 +118,14 @@ pub(super) struct Waiter {
     requests: Requests,
     /// The kind of the pending request, and the value that it writes.
     pending: (RequestKind, Bytes),
-    own: Option<OwnKey>,
+    own_key: Option<OwnKey>,
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
-    watched: Vec<Bytes>,
+    watched_keys: Vec<Bytes>,
     /// Whether a key ahead in the queue had a different number of permits.
     has_permit_conflict: bool,
     /// Whether an attempt to put the key has an unknown outcome, and so may have taken effect.
-    has_unknown_entry: bool,
+    may_have_entered: bool,
     /// See [`super::contender`].
     is_etcd_compatible: bool,
 }
@@ -143,17 +143,17 @@ struct OwnKey {
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
     /// A refused new value and the reason, kept while an earlier attempt to write that value has an unknown outcome.
-    refused: Option<(Bytes, Refusal)>,
+    refused_write: Option<(Bytes, Refusal)>,
 }
 
 impl OwnKey {
     fn new(pair: &Pair<'_>, value: Bytes) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
         let modified = pair.metadata.modified;
-        Self { fence, value, modified, is_holder: false, is_stale: true, has_unknown_write: false, refused: None }
+        Self { fence, value, modified, is_holder: false, is_stale: true, has_unknown_write: false, refused_write: None }
     }
 
-    fn is(&self, pair: &Pair<'_>) -> bool {
+    fn matches(&self, pair: &Pair<'_>) -> bool {
         (&self.fence.key[..], self.fence.token) == (pair.key, pair.metadata.created)
     }
 }
@@ -177,11 +177,11 @@ impl Waiter {
             lease: None,
             requests,
             pending,
-            own: None,
+            own_key: None,
             watcher,
-            watched: Vec::new(),
+            watched_keys: Vec::new(),
             has_permit_conflict: false,
-            has_unknown_entry: false,
+            may_have_entered: false,
             is_etcd_compatible: false,
         }
     }
@@ -192,46 +192,46 @@ impl Waiter {
 
     /// This participant's key, whether or not it holds a permit.
     pub fn own_key(&self) -> Option<&Fence> {
-        self.own.as_ref().map(|own| &own.fence)
+        self.own_key.as_ref().map(|own| &own.fence)
     }
 
     /// Whether the key exists, or may exist after an unknown outcome.
     pub fn may_have_key(&self) -> bool {
-        self.own.is_some() || self.has_unknown_entry
+        self.own_key.is_some() || self.may_have_entered
     }
 
     /// Whether the participant has no request to send.
     pub fn is_idle(&self) -> bool {
-        self.task().is_none()
+        self.next_request().is_none()
     }
 
     /// Sets a new value for the key. It is written once the participant holds a permit (at once in etcd mode).
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
-        if let Some(own) = &mut self.own {
-            own.refused = None;
+        if let Some(own) = &mut self.own_key {
+            own.refused_write = None;
         }
     }
 
     /// This participant's key, if it holds a permit.
     pub fn fence(&self) -> Option<&Fence> {
-        self.own.as_ref().filter(|own| own.is_holder).map(|own| &own.fence)
+        self.own_key.as_ref().filter(|own| own.is_holder).map(|own| &own.fence)
     }
 
     /// The key of the predecessor in the queue.
-    pub fn behind(&self) -> Option<&Bytes> {
-        self.own.as_ref().filter(|own| !own.is_holder).and_then(|_| self.watched.first())
+    pub fn predecessor(&self) -> Option<&Bytes> {
+        self.own_key.as_ref().filter(|own| !own.is_holder).and_then(|_| self.watched_keys.first())
     }
 
     /// The next request, if there is one to send.
-    fn task(&self) -> Option<RequestKind> {
+    fn next_request(&self) -> Option<RequestKind> {
         self.lease?;
-        match &self.own {
+        match &self.own_key {
             None => Some(RequestKind::Enter),
             Some(own) if own.is_stale => Some(RequestKind::Read),
             Some(own)
                 if (own.is_holder || self.is_etcd_compatible)
-                    && (own.refused.is_some() || own.value != self.target.value) =>
+                    && (own.refused_write.is_some() || own.value != self.target.value) =>
             {
                 Some(RequestKind::Proclaim)
             }
@@ -241,14 +241,14 @@ impl Waiter {
 
     /// When [`Waiter::send_due`] next has a request to send. `None` if there is none, or while a request is pending.
     pub fn deadline(&self) -> Option<Time> {
-        self.task().and_then(|_| self.requests.ready_at())
+        self.next_request().and_then(|_| self.requests.ready_at())
     }
 
     /// Forgets this participant's key, which is already deleted or will be deleted with its lease.
     pub fn leave(&mut self, context: &mut StepContext) {
-        self.own = None;
-        self.watched.clear();
-        self.requests.forget();
+        self.own_key = None;
+        self.watched_keys.clear();
+        self.requests.abandon();
         self.watcher.close(context);
     }
 
@@ -262,26 +262,26 @@ impl Waiter {
 
     /// Sends the next request if it is due.
     pub fn send_due(&mut self, context: &mut StepContext) {
-        let Some(task) = self.task().filter(|_| self.requests.is_ready(context.now)) else { return };
-        let execution_mode = if task == RequestKind::Read { READ } else { ExecutionMode::Write };
-        let payload = self.request(task);
-        self.pending = (task, self.target.value.clone());
+        let Some(kind) = self.next_request().filter(|_| self.requests.is_ready(context.now)) else { return };
+        let execution_mode = if kind == RequestKind::Read { LINEARIZABLE_READ } else { ExecutionMode::Write };
+        let payload = self.encode_request(kind);
+        self.pending = (kind, self.target.value.clone());
         self.requests.submit(context, execution_mode, payload, ATTEMPT_TIMEOUT);
     }
 
-    fn request(&self, task: RequestKind) -> Bytes {
+    fn encode_request(&self, kind: RequestKind) -> Bytes {
         let prefix = [&self.target.name[..], b"/"].concat();
         let mut end = Vec::new();
         let queue = Range {
-            order: Order { by: By::Created, descending: true },
+            order: Order { by: SortBy::Created, descending: true },
             limit: if self.has_permit_conflict { CONFLICT_SCAN_MAX } else { self.target.permits + 1 },
             part: Part::Keys,
             ..Range::new(Keys::with_prefix(&prefix, b"", &mut end))
         };
         let value = Some(&self.target.value[..]);
         let encode = |operation| Bytes::from(encode_list(&[operation]));
-        match &self.own {
-            Some(own) if task == RequestKind::Read => {
+        match &self.own_key {
+            Some(own) if kind == RequestKind::Read => {
                 encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
             }
             Some(own) => {
@@ -289,14 +289,14 @@ impl Waiter {
                 let key = &own.fence.key[..];
                 let target = crate::Target::Modified(own.modified);
                 let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
-                let put = Put { key, value, lease: Attach::Keep, previous: false };
+                let put = Put { key, value, lease: PutLease::Keep, previous: false };
                 let transaction = Transaction::default().when(last_write).then(Operation::Put(put));
                 encode(transaction.otherwise(Operation::get(key)).operation())
             }
             None => {
-                let lease = self.lease.expect("no task without a lease");
+                let lease = self.lease.expect("a request needs a lease");
                 let key = self.target.key(lease);
-                let put = Put { key: &key, value, lease: Attach::To(lease), previous: false };
+                let put = Put { key: &key, value, lease: PutLease::To(lease), previous: false };
                 let transaction = Transaction::default().when(Compare::absent(&key)).then(Operation::Put(put));
                 let transaction = transaction.then(Operation::Range(queue)).otherwise(Operation::get(&key));
                 encode(transaction.operation())
@@ -312,24 +312,24 @@ impl Waiter {
         outcome: &Outcome,
     ) -> Result<(), WaitError> {
         let Some((_, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
-        let (task, value) = self.pending.clone();
-        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (task, outcome) {
-            self.keep_value(context, value, refusal.clone());
+        let (kind, value) = self.pending.clone();
+        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (kind, outcome) {
+            self.keep_previous_value(context, value, refusal.clone());
             return Ok(());
         }
         let (revision, outcomes) = match answer {
             Answer::Done(revision, crate::OperationReply::Branch { outcomes, .. }) => (revision, outcomes),
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
-            Answer::Failed { unknown, .. } => {
-                self.own.iter_mut().for_each(|own| own.has_unknown_write |= unknown);
-                self.has_unknown_entry |= unknown && task == RequestKind::Enter;
+            Answer::Failed { is_outcome_unknown, .. } => {
+                self.own_key.iter_mut().for_each(|own| own.has_unknown_write |= is_outcome_unknown);
+                self.may_have_entered |= is_outcome_unknown && kind == RequestKind::Enter;
                 return Ok(());
             }
             Answer::Refused(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
             Answer::Refused(error) => return Err(WaitError::Fatal(error.to_string())),
             Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
-        match (task, &outcomes[..], &mut self.own) {
+        match (kind, &outcomes[..], &mut self.own_key) {
             (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
                 return self.read_queue(context, revision, queue);
             }
@@ -339,14 +339,14 @@ impl Waiter {
             }
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own)) => {
                 (own.value, own.modified, own.has_unknown_write) = (value, revision, false);
-                context.report(match own.refused.take() {
+                context.report(match own.refused_write.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
                 });
             }
             // An earlier attempt has taken effect, or the key no longer belongs to this claim.
             (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
-            _ => return Err(WaitError::Fatal(unexpected())),
+            _ => return Err(WaitError::Fatal(unexpected_answer())),
         }
         Ok(())
     }
@@ -355,13 +355,13 @@ impl Waiter {
     /// meant to write.
     fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
-        let (Some(own), Some(found)) = (&mut self.own, &found) else { return self.own = found };
+        let (Some(own), Some(found)) = (&mut self.own_key, &found) else { return self.own_key = found };
         if own.fence != found.fence {
             *own = found.clone();
             return;
         }
         (own.value, own.modified, own.has_unknown_write) = (found.value.clone(), found.modified, false);
-        let (wanted, refusal) = match own.refused.take() {
+        let (wanted, refusal) = match own.refused_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
             Some((refused, why)) => {
                 self.target.value = own.value.clone();
@@ -380,13 +380,13 @@ impl Waiter {
     ///
     /// An earlier attempt to write the new value may still be in flight. Each attempt is conditional on the key's last
     /// write. Rewriting the previous value therefore fences off that attempt.
-    fn keep_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
-        let own = self.own.as_mut().expect("only the holder of a key replaces its value");
+    fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
+        let own = self.own_key.as_mut().expect("only the holder of a key replaces its value");
         let is_wanted = self.target.value == refused;
-        match own.refused.take() {
+        match own.refused_write.take() {
             // The rewrite of the previous value was refused too.
             Some((_, why)) => context.report(Report::NotProclaimed { why }),
-            None if is_wanted && own.has_unknown_write => own.refused = Some((refused, why)),
+            None if is_wanted && own.has_unknown_write => own.refused_write = Some((refused, why)),
             None => context.report(Report::NotProclaimed { why }),
         }
         if is_wanted {
@@ -402,31 +402,31 @@ impl Waiter {
         revision: Revision,
         queue: &Found<'_>,
     ) -> Result<(), WaitError> {
-        let is_own = |pair: &Pair<'_>| self.own.as_ref().is_some_and(|own| own.is(pair));
+        let is_own = |pair: &Pair<'_>| self.own_key.as_ref().is_some_and(|own| own.matches(pair));
         if !queue.first().as_ref().is_some_and(is_own) {
             self.leave(context);
             return Ok(());
         }
-        let checked = || queue.pairs.items().filter(|_| !self.is_etcd_compatible);
-        if let Some(pair) = checked().find(|pair| pair.metadata.lease == LeaseId::NONE) {
+        let pairs_to_check = || queue.pairs.items().filter(|_| !self.is_etcd_compatible);
+        if let Some(pair) = pairs_to_check().find(|pair| pair.metadata.lease == LeaseId::NONE) {
             return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
         }
-        let has_permit_conflict = checked().any(|pair| self.target.other_permits(pair.key).is_some());
+        let has_permit_conflict = pairs_to_check().any(|pair| self.target.conflicting_permits(pair.key).is_some());
         if has_permit_conflict && queue.more && !self.has_permit_conflict {
             // The queue stays marked as stale, so it is read again, this time up to its oldest key.
             self.has_permit_conflict = true;
             return Ok(());
         }
         self.has_permit_conflict = has_permit_conflict;
-        let oldest = queue.pairs.items().last().expect("the own key is there");
-        if let Some(other) = self.target.other_permits(oldest.key).filter(|_| has_permit_conflict) {
+        let oldest = queue.pairs.items().last().expect("the queue contains this participant's key");
+        if let Some(other) = self.target.conflicting_permits(oldest.key).filter(|_| has_permit_conflict) {
             let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
             return Err(WaitError::Fatal(format!(
                 "the number of permits is {other} for the holder \"{key}\", but {own} here. \
                  Use the same number, or another name"
             )));
         }
-        let (own, permits) = (self.own.as_mut().expect("it was found"), self.target.permits as usize);
+        let (own, permits) = (self.own_key.as_mut().expect("the key was found above"), self.target.permits as usize);
         let ahead = queue.pairs.items().skip(1).take(permits);
         let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
         own.is_holder = ahead.len() < permits && !has_permit_conflict;
@@ -440,31 +440,33 @@ impl Waiter {
 
     /// Waits for the deletion of one of these keys.
     fn watch(&mut self, context: &mut StepContext, keys: Vec<Bytes>, from: Revision) {
-        let (first, last) = (keys.iter().min().expect("it waits for a key"), keys.iter().max().expect("the same"));
+        let (first, last) =
+            (keys.iter().min().expect("keys is not empty"), keys.iter().max().expect("keys is not empty"));
         let end = [&last[..], &[0]].concat();
         let span = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
         self.watcher.open(context, Watch { no_puts: true, ..Watch::new(span) }, from);
-        self.watched = keys;
+        self.watched_keys = keys;
     }
 
     /// Processes the deletion events of a watch.
-    pub fn deleted(&mut self, watch: WatchId, events: &[u8]) {
+    pub fn on_deletions(&mut self, watch: WatchId, events: &[u8]) {
         // An event that cannot be decoded counts as relevant too: the queue is read again, which is always safe.
-        let is_relevant =
-            |event: Option<Event<'_>>| event.is_none_or(|event| self.watched.iter().any(|key| key == event.pair.key));
+        let is_relevant = |event: Option<Event<'_>>| {
+            event.is_none_or(|event| self.watched_keys.iter().any(|key| key == event.pair.key))
+        };
         if self.watcher.is_open(watch) && List::new(events).into_iter().any(is_relevant) {
             self.read_again();
         }
     }
 
-    pub fn watch_ended(&mut self, watch: WatchId) {
-        if self.watcher.ended(watch) {
+    pub fn on_watch_ended(&mut self, watch: WatchId) {
+        if self.watcher.on_ended(watch) {
             self.read_again();
         }
     }
 
     fn read_again(&mut self) {
-        if let Some(own) = &mut self.own {
+        if let Some(own) = &mut self.own_key {
             own.is_stale = true;
         }
     }

@@ -55,7 +55,7 @@ impl<'a> Keys<'a> {
     }
 
     /// The longer of the interval's bounds, for checking size limits.
-    pub(crate) fn longest(&self) -> &'a [u8] {
+    pub(crate) fn longest_bound(&self) -> &'a [u8] {
         match *self {
             Keys::Between(first, end) if end.len() > first.len() => end,
             _ => self.first(),
@@ -106,12 +106,12 @@ pub enum Part {
 /// The order of a range's result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Order {
-    pub by: By,
+    pub by: SortBy,
     pub descending: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum By {
+pub enum SortBy {
     #[default]
     Key,
     Version,
@@ -140,11 +140,11 @@ const ANY_REVISION: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
 
 impl<'a> Range<'a> {
     /// A value of `at` that stands for the negative revisions of etcd. It is refused as compacted.
-    pub const NEGATIVE: Revision = Revision(1 << 63);
+    pub const NEGATIVE_REVISION: Revision = Revision(1 << 63);
 
     /// All entries of these keys in the current state, in the order of their keys.
     pub const fn new(keys: Keys<'a>) -> Self {
-        let order = Order { by: By::Key, descending: false };
+        let order = Order { by: SortBy::Key, descending: false };
         Self {
             keys,
             at: Revision(0),
@@ -167,14 +167,14 @@ pub struct Put<'a> {
     pub key: &'a [u8],
     /// `None` keeps the current value, and fails if the key does not exist.
     pub value: Option<&'a [u8]>,
-    pub lease: Attach,
+    pub lease: PutLease,
     /// Return the entry as it was before.
     pub previous: bool,
 }
 
 /// The lease of a key after a write. The key is deleted when the lease ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Attach {
+pub enum PutLease {
     /// This lease. With [`LeaseId::NONE`], the key has no lease.
     To(LeaseId),
     /// The key's current lease. Fails if there is no such key.
@@ -250,7 +250,8 @@ impl<'a> Codec<'a> for Range<'a> {
         }
         if flags & ORDER != 0 {
             let order = from.u8()?;
-            let by = [By::Key, By::Version, By::Created, By::Modified, By::Value].get(usize::from(order / 2))?;
+            let by = [SortBy::Key, SortBy::Version, SortBy::Created, SortBy::Modified, SortBy::Value]
+                .get(usize::from(order / 2))?;
             range.order = Order { by: *by, descending: order % 2 == 1 };
         }
         if flags & MODIFIED != 0 {
@@ -273,10 +274,10 @@ impl<'a> Codec<'a> for Put<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         use put_flags::{KEEP_LEASE, LEASE, PREVIOUS, VALUE};
         let Put { key, value, lease, previous } = *self;
-        let keeps_lease = lease == Attach::Keep;
+        let keeps_lease = lease == PutLease::Keep;
         out.push(flags([
             (VALUE, value.is_some()),
-            (LEASE, !keeps_lease && lease != Attach::To(LeaseId::NONE)),
+            (LEASE, !keeps_lease && lease != PutLease::To(LeaseId::NONE)),
             (KEEP_LEASE, keeps_lease),
             (PREVIOUS, previous),
         ]));
@@ -284,7 +285,7 @@ impl<'a> Codec<'a> for Put<'a> {
         if let Some(value) = value {
             push_bytes(out, value);
         }
-        if let Attach::To(lease) = lease
+        if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
             push_words(out, [lease.0]);
@@ -298,9 +299,9 @@ impl<'a> Codec<'a> for Put<'a> {
         let key = from.bytes()?;
         let value = if flags & VALUE != 0 { Some(from.bytes()?) } else { None };
         let lease = match flags & (LEASE | KEEP_LEASE) {
-            0 => Attach::To(LeaseId::NONE),
-            LEASE => Attach::To(LeaseId(from.u64()?)),
-            KEEP_LEASE => Attach::Keep,
+            0 => PutLease::To(LeaseId::NONE),
+            LEASE => PutLease::To(LeaseId(from.u64()?)),
+            KEEP_LEASE => PutLease::Keep,
             _ => return None,
         };
         Some(Put { key, value, lease, previous: flags & PREVIOUS != 0 })

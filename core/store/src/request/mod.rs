@@ -7,7 +7,7 @@ mod arguments;
 mod operation;
 mod transaction;
 
-pub use arguments::{Attach, By, Keys, Order, Part, Put, Range};
+pub use arguments::{Keys, Order, Part, Put, PutLease, Range, SortBy};
 pub use operation::{Operation, is_refresh};
 pub use transaction::{Compare, Relation, Target, Transaction};
 
@@ -20,8 +20,9 @@ use iosdb_core::{Revision, service::Access};
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. Etcd's limit is
 /// configurable, and 128 by default.
 pub const OPERATIONS_MAX: usize = 1024;
-/// The highest revision that [`Operation::Raise`] accepts. It leaves more revisions than a store can ever use.
-pub const RAISED_MAX: Revision = Revision(1 << 62);
+/// The highest revision that [`Operation::RaiseRevision`] accepts. More revisions remain above it than a store can
+/// ever use.
+pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
 pub const DEPTH_MAX: usize = 16;
 
@@ -33,13 +34,13 @@ pub enum BadRequest {
     /// The request has no operation.
     Empty,
     /// The request has more than [`OPERATIONS_MAX`] operations.
-    TooMany,
+    TooManyOperations,
     /// Transactions are nested deeper than [`DEPTH_MAX`].
     TooDeep,
     /// This operation must be the only one of its request.
     NotAlone(&'static str),
-    /// The request would raise the revision above [`RAISED_MAX`].
-    TooHigh,
+    /// The request would raise the revision above [`RAISED_REVISION_MAX`].
+    RevisionTooHigh,
 }
 
 impl fmt::Display for BadRequest {
@@ -47,10 +48,10 @@ impl fmt::Display for BadRequest {
         match self {
             BadRequest::Malformed => f.write_str("the bytes are not a request of the store"),
             BadRequest::Empty => f.write_str("the request has no operation"),
-            BadRequest::TooMany => write!(f, "the request has more than {OPERATIONS_MAX} operations"),
+            BadRequest::TooManyOperations => write!(f, "the request has more than {OPERATIONS_MAX} operations"),
             BadRequest::TooDeep => write!(f, "transactions are nested deeper than {DEPTH_MAX}"),
             BadRequest::NotAlone(name) => write!(f, "a {name} must be the only operation of its request"),
-            BadRequest::TooHigh => write!(f, "a revision can be raised to {RAISED_MAX} at most"),
+            BadRequest::RevisionTooHigh => write!(f, "a revision can be raised to {RAISED_REVISION_MAX} at most"),
         }
     }
 }
@@ -78,9 +79,9 @@ pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     for operation in List::<Operation<'_>>::new(request).into_iter().flatten() {
         let mut writes = Vec::new();
         collect_writes(&operation, &mut writes);
-        let is_rewrite = |write: &Written<'_>| match write {
-            Written::Put(key) => written.contains(key) || deleted.iter().any(|keys: &Keys<'_>| keys.contains(key)),
-            Written::Deleted(keys) => {
+        let is_rewrite = |write: &KeyWrite<'_>| match write {
+            KeyWrite::Put(key) => written.contains(key) || deleted.iter().any(|keys: &Keys<'_>| keys.contains(key)),
+            KeyWrite::Delete(keys) => {
                 written.range(keys.first()..).next().is_some_and(|key: &&[u8]| keys.contains(key))
             }
         };
@@ -92,8 +93,8 @@ pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
         operation.encode(&mut part);
         for write in writes {
             match write {
-                Written::Put(key) => _ = written.insert(key),
-                Written::Deleted(keys) => deleted.push(keys),
+                KeyWrite::Put(key) => _ = written.insert(key),
+                KeyWrite::Delete(keys) => deleted.push(keys),
             }
         }
     }
@@ -102,19 +103,19 @@ pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
 }
 
 /// A write that an operation may make.
-enum Written<'a> {
+enum KeyWrite<'a> {
     Put(&'a [u8]),
-    Deleted(Keys<'a>),
+    Delete(Keys<'a>),
 }
 
-fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) {
+fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<KeyWrite<'a>>) {
     match *operation {
-        Operation::Delete { keys, .. } => writes.push(Written::Deleted(keys)),
+        Operation::Delete { keys, .. } => writes.push(KeyWrite::Delete(keys)),
         Operation::If { then, otherwise, .. } => {
             let both_branches = then.into_iter().chain(otherwise);
             both_branches.flatten().for_each(|operation| collect_writes(&operation, writes));
         }
-        _ => writes.extend(operation.written_key().map(Written::Put)),
+        _ => writes.extend(operation.written_key().map(KeyWrite::Put)),
     }
 }
 
@@ -151,11 +152,13 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
                 count += check_list(then, depth + 1)? + check_list(otherwise, depth + 1)?;
             }
             Operation::Refresh { leases } if !leases.is_valid() => return Err(BadRequest::Malformed),
-            Operation::Raise { revision } if revision > RAISED_MAX => return Err(BadRequest::TooHigh),
+            Operation::RaiseRevision { revision } if revision > RAISED_REVISION_MAX => {
+                return Err(BadRequest::RevisionTooHigh);
+            }
             _ => {}
         }
         if count > OPERATIONS_MAX {
-            return Err(BadRequest::TooMany);
+            return Err(BadRequest::TooManyOperations);
         }
     }
     Ok(count)

@@ -24,7 +24,7 @@
 //! Keys, values and lists are encoded as a length (u32) and that many bytes. Integers are little-endian. `flags` say
 //! which optional fields follow.
 
-use super::{Attach, Compare, Keys, Part, Put, Range, arguments::flags};
+use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags};
 use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm};
@@ -89,7 +89,7 @@ pub enum Operation<'a> {
     },
     /// Raises the store's revision, so that the next change gets a revision above `revision`. Used to continue the
     /// revisions of another store.
-    Raise {
+    RaiseRevision {
         revision: Revision,
     },
     /// Allows later operations in this request to change a key that the request has already changed. Each change
@@ -113,7 +113,7 @@ impl<'a> Operation<'a> {
 
     /// Writes a key that is deleted when the lease ends.
     pub const fn put_with_lease(key: &'a [u8], value: &'a [u8], lease: LeaseId) -> Self {
-        Operation::Put(Put { key, value: Some(value), lease: Attach::To(lease), previous: false })
+        Operation::Put(Put { key, value: Some(value), lease: PutLease::To(lease), previous: false })
     }
 
     pub const fn delete(key: &'a [u8]) -> Self {
@@ -151,7 +151,7 @@ impl<'a> Operation<'a> {
             Operation::ShowLease { .. } => "lease query",
             Operation::Leases { .. } => "lease list",
             Operation::Compact { .. } => "compaction",
-            Operation::Raise { .. } => "raise of the revision",
+            Operation::RaiseRevision { .. } => "raise of the revision",
             Operation::AllowRewrites => "permission to rewrite",
             Operation::Alarm { .. } => "change of an alarm",
         }
@@ -160,7 +160,7 @@ impl<'a> Operation<'a> {
     /// A key that the operation changes or reads, if there is one. For an interval, this is the longer bound.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
-            Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest()),
+            Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest_bound()),
             Operation::PutSequential { prefix, .. } => Some(prefix),
             Operation::If { then, .. } => then.into_iter().next()??.key(),
             _ => self.written_key(),
@@ -173,8 +173,8 @@ impl<'a> Operation<'a> {
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{
-            Alarm, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential, Raise, Range,
-            Refresh, Revoke, ShowLease,
+            Alarm, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential, RaiseRevision,
+            Range, Refresh, Revoke, ShowLease,
         };
         match *self {
             Put(put) => Some(put.key),
@@ -182,7 +182,7 @@ impl<'a> Operation<'a> {
             // The key of a sequential put is new, and is chosen when it is executed.
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
-            Compact { .. } | Raise { .. } | Alarm { .. } => None,
+            Compact { .. } | RaiseRevision { .. } | Alarm { .. } => None,
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> Operation<'a> {
     /// Whether the operation must be the only one in its request, because it concerns the store as a whole rather than
     /// keys.
     pub(super) fn must_be_alone(&self) -> bool {
-        use Operation::{Alarm, Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
+        use Operation::{Alarm, Compact, Grant, Leases, RaiseRevision, Refresh, Revoke, ShowLease};
         matches!(
             self,
             Grant { .. }
@@ -207,7 +207,7 @@ impl<'a> Operation<'a> {
                 | ShowLease { .. }
                 | Leases { .. }
                 | Compact { .. }
-                | Raise { .. }
+                | RaiseRevision { .. }
                 | Alarm { .. }
         )
     }
@@ -225,7 +225,7 @@ const REVOKE: u8 = 9;
 const SHOW_LEASE: u8 = 10;
 const LEASES: u8 = 11;
 const COMPACT: u8 = 12;
-const RAISE: u8 = 13;
+const RAISE_REVISION: u8 = 13;
 const ALLOW_REWRITES: u8 = 14;
 const ALARM: u8 = 15;
 
@@ -284,7 +284,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             }
             Operation::Leases { from } => push_numbers(out, LEASES, [from.0]),
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
-            Operation::Raise { revision } => push_numbers(out, RAISE, [revision.0]),
+            Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
             Operation::AllowRewrites => out.push(ALLOW_REWRITES),
             Operation::Alarm { alarm, is_active } => {
                 out.push(ALARM);
@@ -320,7 +320,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             SHOW_LEASE => Operation::ShowLease { lease: LeaseId(from.u64()?), keys: from.flag()? },
             LEASES => Operation::Leases { from: LeaseId(from.u64()?) },
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
-            RAISE => Operation::Raise { revision: Revision(from.u64()?) },
+            RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
             ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
             _ => return None,

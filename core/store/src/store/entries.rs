@@ -9,7 +9,7 @@
 use super::{Entry, key::Key};
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::{hint, mem, ops::Bound};
-use iosdb_core::service::ANTICIPATED_MAX;
+use iosdb_core::service::PREFETCH_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots in one allocation, so that growing never moves more than this many entries.
@@ -26,8 +26,7 @@ const BUCKETS_MAX: usize = 1 << 19;
 /// An ordered map from keys to entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
-    /// The slot of each key's entry.
-    order: BTreeMap<Key, u32>,
+    slot_by_key: BTreeMap<Key, u32>,
     /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
     slots: Vec<Vec<(Key, Entry)>>,
     /// The buckets. Their number is zero or a power of two. The low bits of a key's hash select its bucket, which keeps
@@ -50,7 +49,7 @@ fn tag(hash: u64) -> u32 {
 
 impl Entries {
     pub fn len(&self) -> usize {
-        self.order.len()
+        self.slot_by_key.len()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
@@ -71,13 +70,13 @@ impl Entries {
     /// Prefetches the memory that changes of these keys will access. Otherwise each change would wait for several cache
     /// misses in sequence; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
     /// compiler from removing the reads. `prefetch_related` prefetches other memory that changing an entry accesses.
-    pub fn anticipate<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetch_related: impl Fn(&Entry) -> u32) {
-        let mut hashes = [0; ANTICIPATED_MAX];
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetch_related: impl Fn(&Entry) -> u32) {
+        let mut hashes = [0; PREFETCH_MAX];
         let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();
         let hashes = hashes[..count].iter();
         let hints = hashes.clone().filter_map(|hash| self.hints.get(self.bucket(*hash)));
         hint::black_box(hints.fold(0, |sink, hints| sink ^ hints[0].slot));
-        let entries = hashes.filter_map(|hash| Some(&self.at(self.candidate_slots(*hash).next()?)?.1));
+        let entries = hashes.filter_map(|hash| Some(&self.get_slot(self.candidate_slots(*hash).next()?)?.1));
         hint::black_box(entries.clone().fold(0, |sink, entry| sink ^ entry.hash));
         let first_byte = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
         hint::black_box(entries.fold(0, |sink, entry| sink ^ first_byte(entry) ^ prefetch_related(entry)));
@@ -90,7 +89,7 @@ impl Entries {
             self.grow_hints();
         }
         self.add_hint(hash, slot);
-        let before = self.order.insert(key.clone(), slot as u32);
+        let before = self.slot_by_key.insert(key.clone(), slot as u32);
         assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
         if slot.is_multiple_of(CHUNK_SIZE) {
             self.slots.push(Vec::new());
@@ -99,14 +98,14 @@ impl Entries {
     }
 
     pub fn remove(&mut self, key: &Key) -> Option<Entry> {
-        let slot = self.order.remove(key)? as usize;
+        let slot = self.slot_by_key.remove(key)? as usize;
         let chunk = self.slots.last_mut().expect("there is an entry");
-        let mut removed = chunk.pop().expect("no piece is empty");
+        let mut removed = chunk.pop().expect("no chunk is empty");
         if chunk.is_empty() {
             self.slots.pop();
         }
         if slot != self.len() {
-            *self.order.get_mut(&removed.0).expect("every entry has its key") = slot as u32;
+            *self.slot_by_key.get_mut(&removed.0).expect("every entry has its key") = slot as u32;
             mem::swap(&mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE], &mut removed);
         }
         Some(removed.1)
@@ -114,7 +113,7 @@ impl Entries {
 
     /// All entries from `from` on, in order.
     pub fn range<'e>(&'e self, from: Bound<&Key>) -> impl Iterator<Item = (&'e Key, &'e Entry)> + use<'e> {
-        let slots = self.order.range((from, Bound::Unbounded)).map(|(_, slot)| *slot as usize);
+        let slots = self.slot_by_key.range((from, Bound::Unbounded)).map(|(_, slot)| *slot as usize);
         slots.map(|slot| {
             let (key, entry) = &self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE];
             (key, entry)
@@ -122,18 +121,18 @@ impl Entries {
     }
 
     pub fn last_key(&self) -> Option<&Key> {
-        self.order.last_key_value().map(|(key, _)| key)
+        self.slot_by_key.last_key_value().map(|(key, _)| key)
     }
 
     fn search(&self, key: &Key) -> Option<usize> {
-        self.order.get(key).map(|slot| *slot as usize)
+        self.slot_by_key.get(key).map(|slot| *slot as usize)
     }
 
     // ---- Hints.
 
     /// The slot of a key, if a hint still points to it.
     fn hinted_slot(&self, key: &[u8], hash: u64) -> Option<usize> {
-        let holds_key = |slot: &usize| self.at(*slot).is_some_and(|(found, _)| found.as_slice() == key);
+        let holds_key = |slot: &usize| self.get_slot(*slot).is_some_and(|(found, _)| found.as_slice() == key);
         self.candidate_slots(hash).find(holds_key)
     }
 
@@ -143,7 +142,7 @@ impl Entries {
         hints.filter(move |hint| hint.tag == tag(hash)).map(|hint| hint.slot as usize)
     }
 
-    fn at(&self, slot: usize) -> Option<&(Key, Entry)> {
+    fn get_slot(&self, slot: usize) -> Option<&(Key, Entry)> {
         self.slots.get(slot / CHUNK_SIZE)?.get(slot % CHUNK_SIZE)
     }
 
@@ -206,7 +205,7 @@ mod tests {
             // First use few keys, then more than fit into two chunks, then fewer again.
             let key_count = [10, 5_000, 300][version as usize / 70_000];
             let key = format!("key-{}", rng.next_u32() % key_count);
-            entries.anticipate([key.as_bytes(), b"never there"].into_iter().cycle().take(version as usize % 40), |_| 0);
+            entries.prefetch([key.as_bytes(), b"never there"].into_iter().cycle().take(version as usize % 40), |_| 0);
             match (rng.next_u32() % 4, entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes()))) {
                 (0, found) => {
                     assert_eq!(found.is_some(), map.remove(&key).is_some());

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, service::EventCursor};
 
 /// Maximum number of changes that one call scans.
-const CHANGES_MAX: usize = 10_000;
+const SCANNED_CHANGES_MAX: usize = 10_000;
 
 impl Store {
     /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
@@ -26,7 +26,7 @@ impl Store {
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
             if change.revision != revision {
-                if out.len() - start >= bytes_max || visited >= CHANGES_MAX {
+                if out.len() - start >= bytes_max || visited >= SCANNED_CHANGES_MAX {
                     return change.revision.into();
                 }
                 (revision, revision_start) = (change.revision, out.len());
@@ -38,7 +38,7 @@ impl Store {
                 }
                 return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
             }
-            let is_wanted = if change.deletes { !watch.no_deletes } else { !watch.no_puts };
+            let is_wanted = if change.is_deletion { !watch.no_deletes } else { !watch.no_puts };
             if is_wanted && watch.keys.contains(change.key.as_slice()) {
                 self.event(watch, position, change).encode(out);
             }
@@ -48,7 +48,7 @@ impl Store {
 
     fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
         let key = change.key.as_slice();
-        let after = match self.history.after(position, change) {
+        let after = match self.history.state_after(position, change) {
             StateAfter::Absent => None,
             StateAfter::Replaced(entry) => Some(entry),
             StateAfter::Current => Some(self.entries.get(key).expect("the key was not changed again")),
@@ -63,7 +63,7 @@ impl Store {
         Event {
             revision: change.revision,
             pair: after.map_or(Pair { key, value: b"", metadata: deleted }, |entry| entry.pair(key)),
-            deleted: change.deletes,
+            deleted: change.is_deletion,
             previous: before.map(|entry| entry.pair(key)),
         }
     }

@@ -6,15 +6,15 @@ use super::{
     history::Position,
     key::Key,
     leases::{Expiry, TTL_MAX, TTL_MIN},
-    read::Completeness,
+    read::Pagination,
 };
 use crate::{
-    Attach, ExecutionError, Keys, List, Metadata, Operation, Put, reply::Writer, request::RAISED_MAX,
+    ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer, request::RAISED_REVISION_MAX,
     watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
-use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::Applied};
+use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Before each batch, expired leases are revoked until this many keys are deleted. The keys of the last lease may
@@ -23,19 +23,19 @@ const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
 struct Execution<'a> {
-    at: &'a Applied<'a>,
+    at: &'a ApplyContext<'a>,
     /// The revision of its changes.
     revision: Revision,
     /// Number of operations executed so far.
-    operations: u32,
+    operation_count: u32,
     may_rewrite: bool,
 }
 
 impl Store {
-    pub(super) fn execute(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let start = self.history.end();
         let mut execution =
-            Execution { at, revision: Revision(self.revision.0 + 1), operations: 0, may_rewrite: false };
+            Execution { at, revision: Revision(self.revision.0 + 1), operation_count: 0, may_rewrite: false };
         let mut writer = Writer::new(reply);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(error) = result {
@@ -60,23 +60,23 @@ impl Store {
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         for operation in operations {
-            execution.operations += 1;
+            execution.operation_count += 1;
             match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::Put(put) => self.put(execution, put, writer)?,
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.all_hold(compares, writer)?;
-                    let branch = if held { then } else { otherwise };
-                    writer.branch(held, |writer| self.run(execution, branch, writer))?;
+                    let succeeded = self.all_hold(compares, writer)?;
+                    let branch = if succeeded { then } else { otherwise };
+                    writer.branch(succeeded, |writer| self.run(execution, branch, writer))?;
                 }
                 Operation::Delete { keys, limit, previous } => {
                     self.delete(execution, keys, limit, previous, writer)?;
                 }
                 Operation::Increment { key, by } => self.increment(execution, key, by, writer)?,
                 Operation::PutSequential { prefix, value, lease } => {
-                    let name = format!("{:016x}{:04x}", execution.revision.0, execution.operations);
+                    let name = format!("{:016x}{:04x}", execution.revision.0, execution.operation_count);
                     let key = [prefix, name.as_bytes()].concat();
-                    self.write(execution, &key, value, Attach::To(lease))?;
-                    writer.named(&key);
+                    self.write(execution, &key, value, PutLease::To(lease))?;
+                    writer.created_key(&key);
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
@@ -99,8 +99,10 @@ impl Store {
                     self.history.compact(revision);
                     writer.done();
                 }
-                Operation::Raise { revision } if revision > RAISED_MAX => return Err(ExecutionError::Malformed),
-                Operation::Raise { revision } => {
+                Operation::RaiseRevision { revision } if revision > RAISED_REVISION_MAX => {
+                    return Err(ExecutionError::Malformed);
+                }
+                Operation::RaiseRevision { revision } => {
                     self.revision = self.revision.max(revision);
                     writer.done();
                 }
@@ -112,7 +114,7 @@ impl Store {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
                 }
-                read => self.read(read, Completeness::Full, writer)?,
+                read => self.read(read, Pagination::Forbidden, writer)?,
             }
         }
         Ok(())
@@ -127,7 +129,7 @@ impl Store {
             return writer.written(None);
         }
         let before = self.entries.get(key).cloned();
-        let kept = match (value, &before) {
+        let new_value = match (value, &before) {
             (Some(value), _) => value,
             (None, Some(entry)) => {
                 writer.reserve_bytes(entry.value.len())?;
@@ -135,7 +137,7 @@ impl Store {
             }
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
         };
-        self.write(execution, key, kept, lease)?;
+        self.write(execution, key, new_value, lease)?;
         writer.written(before.as_ref().filter(|_| previous).map(|entry| entry.pair(key)))
     }
 
@@ -145,11 +147,11 @@ impl Store {
         execution: &Execution<'_>,
         key: &[u8],
         value: &[u8],
-        lease: Attach,
+        lease: PutLease,
     ) -> Result<(), ExecutionError> {
         let modified = execution.revision;
         let change = self.history.end();
-        if let Attach::To(lease) = lease
+        if let PutLease::To(lease) = lease
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
@@ -163,7 +165,7 @@ impl Store {
             if self.history.deleted_at(&key) == Some(modified) && !execution.may_rewrite {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
-            let Attach::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
+            let PutLease::To(lease) = lease else { return Err(ExecutionError::KeyNotFound(Box::from(key.as_slice()))) };
             let metadata = Metadata { created: modified, modified, version: 1, lease };
             self.create(key.clone(), key_hash, Entry::new(key_hash, Box::from(value), metadata, change));
             self.history.push(modified, key, None, false);
@@ -174,16 +176,16 @@ impl Store {
         }
         // The same as `replace`, without another search for the key.
         let key = stored.clone();
-        if let Some(snapshotting) = &mut self.snapshotting {
-            snapshotting.entries.keep(&key, || Some(entry.clone()));
+        if let Some(snapshot_progress) = &mut self.snapshot_progress {
+            snapshot_progress.entries.keep(&key, || Some(entry.clone()));
         }
-        let lease = if let Attach::To(lease) = lease { lease } else { entry.metadata.lease };
+        let lease = if let PutLease::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
         let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change));
-        self.sum = self.sum.wrapping_add(entry.hash);
+        self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.reserved_bytes += entry.reserved_weight(&key);
-        self.forget(&key, &before, lease);
+        self.subtract_entry(&key, &before, lease);
         self.history.push(modified, key, Some(before), false);
         Ok(())
     }
@@ -207,7 +209,7 @@ impl Store {
                 break;
             }
             writer.visit()?;
-            writer.delete(deletion_bytes(key.as_slice()))?;
+            writer.charge_deletion(deletion_bytes(key.as_slice()))?;
             deleted.push(key.clone());
         }
         let mut pairs = writer.pairs(true);
@@ -234,11 +236,11 @@ impl Store {
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let (number, lease) = match self.entries.get(key) {
-            None => (0, Attach::To(LeaseId::NONE)),
+            None => (0, PutLease::To(LeaseId::NONE)),
             Some(entry) => {
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
-                (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, Attach::Keep)
+                (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, PutLease::Keep)
             }
         };
         let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(Box::from(key)))?;
@@ -288,8 +290,8 @@ impl Store {
 
     /// A new lease id. It is derived from the log position of the grant, or taken from a counter in a restored cluster.
     /// Ids that clients have chosen explicitly are skipped.
-    fn new_lease(&mut self, at: &Applied) -> LeaseId {
-        if self.leases.counter > 0 {
+    fn new_lease(&mut self, at: &ApplyContext) -> LeaseId {
+        if self.leases.id_counter > 0 {
             return self.leases.next_from_counter();
         }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
@@ -312,7 +314,7 @@ impl Store {
 
     /// Removes a lease and deletes its keys. Returns the number of keys.
     fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
-        let keys = self.leases.end(lease).unwrap_or_default();
+        let keys = self.leases.remove(lease).unwrap_or_default();
         let count = keys.len();
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");

@@ -21,8 +21,8 @@ const CHANGES_MAX: u64 = u32::MAX as u64;
 /// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
 /// It is also part of the replicated behaviour, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
-/// A `far` link skips at most this many changes of the same key.
-const STRIDE: u32 = 1 << 10;
+/// A `skip` link spans at most this many changes of the same key.
+const SKIP_COUNT_MAX: u32 = 1 << 10;
 
 /// The position of a change, counted from the first change of the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,7 +44,7 @@ pub(super) struct Change {
     /// The entry that was replaced or deleted.
     pub before: Option<Entry>,
     /// Whether the change deletes the key.
-    pub deletes: bool,
+    pub is_deletion: bool,
 }
 
 impl Change {
@@ -56,7 +56,7 @@ impl Change {
     fn hash(&self, position: u64) -> u64 {
         // The hash of an entry covers its key.
         let before = self.before.as_ref().map_or_else(|| xxh3_64(self.key.as_slice()), |entry| entry.hash);
-        hash_words([position, self.revision.0 << 1 | u64::from(self.deletes), before])
+        hash_words([position, self.revision.0 << 1 | u64::from(self.is_deletion), before])
     }
 }
 
@@ -65,10 +65,10 @@ impl Change {
 struct Links {
     next: u32,
     previous: u32,
-    /// Distance to the change of this key that is `steps` changes older. It speeds up reads of old revisions of a
+    /// Distance to the change of this key that is `skip_count` changes older. It speeds up reads of old revisions of a
     /// frequently written key.
-    far: u32,
-    steps: u32,
+    skip: u32,
+    skip_count: u32,
 }
 
 /// A run of consecutive changes. The links are stored separately, because each write updates the links of an earlier
@@ -84,23 +84,23 @@ struct Chunk {
 ///
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
 /// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights.
-/// - `absent` holds the deleted keys that still have a retained change, each with the position of its latest change.
+/// - `deleted_keys` holds the deleted keys that still have a retained change, with their latest change's position.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// The chunks, starting with chunk number `base`. A change's index in its chunk is its position modulo
+    /// The chunks, starting with chunk number `first_chunk`. A change's index in its chunk is its position modulo
     /// [`CHUNK_SIZE`].
     chunks: VecDeque<Chunk>,
-    base: u64,
+    first_chunk: u64,
     first: u64,
     end: u64,
     compacted: Revision,
-    absent: BTreeMap<Key, Position>,
+    deleted_keys: BTreeMap<Key, Position>,
     bytes: u64,
     fingerprint: u64,
     /// Changes from here on stay in memory for a snapshot in progress, even if they are compacted.
-    pinned: Option<u64>,
+    pinned_from: Option<u64>,
     /// Changes before this one have been freed.
-    freed: u64,
+    freed_until: u64,
 }
 
 /// The state of a key after a change.
@@ -117,7 +117,7 @@ pub(super) enum StateAfter<'a> {
 impl PartialEq for History {
     fn eq(&self, other: &Self) -> bool {
         (self.first, self.end, self.compacted) == (other.first, other.end, other.compacted)
-            && self.absent == other.absent
+            && self.deleted_keys == other.deleted_keys
             && self.range(self.first()..self.end()).eq(other.range(other.first()..other.end()))
     }
 }
@@ -136,15 +136,15 @@ impl History {
     pub fn new(Position(first): Position, compacted: Revision) -> Self {
         Self {
             chunks: VecDeque::new(),
-            base: first / CHUNK_SIZE,
+            first_chunk: first / CHUNK_SIZE,
             first,
             end: first,
             compacted,
-            absent: BTreeMap::new(),
+            deleted_keys: BTreeMap::new(),
             bytes: 0,
             fingerprint: 0,
-            pinned: None,
-            freed: first,
+            pinned_from: None,
+            freed_until: first,
         }
     }
 
@@ -203,49 +203,49 @@ impl History {
     }
 
     fn in_memory(&self, Position(position): Position) -> Option<&Change> {
-        let chunk = (position / CHUNK_SIZE).checked_sub(self.base)?;
+        let chunk = (position / CHUNK_SIZE).checked_sub(self.first_chunk)?;
         self.chunks.get(chunk as usize)?.changes.get((position % CHUNK_SIZE) as usize)?.as_ref()
     }
 
     /// The links of a change between `first` and `end`.
     fn links(&self, Position(position): Position) -> &Links {
-        &self.chunks[(position / CHUNK_SIZE - self.base) as usize].links[(position % CHUNK_SIZE) as usize]
+        &self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
     fn links_mut(&mut self, Position(position): Position) -> &mut Links {
-        &mut self.chunks[(position / CHUNK_SIZE - self.base) as usize].links[(position % CHUNK_SIZE) as usize]
+        &mut self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
     /// Prefetches the memory that the next change of a key accesses, given the key's latest change.
-    pub fn anticipate(&self, latest: Position) -> u32 {
+    pub fn prefetch(&self, latest: Position) -> u32 {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
 
     /// The deleted keys that still have a retained change, starting at `from`. Each comes with the position of its
     /// latest change.
-    pub fn absent<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
-        self.absent.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
+    pub fn deleted_keys<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
+        self.deleted_keys.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
     }
 
     /// The revision at which a key was deleted, if the key is still absent and the deletion is retained.
     pub fn deleted_at(&self, key: &Key) -> Option<Revision> {
-        self.absent.get(key).and_then(|position| Some(self.get(*position)?.revision))
+        self.deleted_keys.get(key).and_then(|position| Some(self.get(*position)?.revision))
     }
 
     /// Adds a change. `before` is the entry that it replaced.
-    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, deletes: bool) {
+    pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool) {
         let previous = match &before {
             Some(entry) => entry.change,
-            None => self.absent.remove(&key).unwrap_or(Position::NONE),
+            None => self.deleted_keys.remove(&key).unwrap_or(Position::NONE),
         };
-        if deletes {
-            self.absent.insert(key.clone(), self.end());
+        if is_deletion {
+            self.deleted_keys.insert(key.clone(), self.end());
         }
         let links = self.link(previous);
-        let change = Change { revision, key, before, deletes };
+        let change = Change { revision, key, before, is_deletion };
         self.bytes += change.weight();
         self.fingerprint = self.fingerprint.wrapping_add(change.hash(self.end));
-        if self.chunks.len() as u64 + self.base <= self.end / CHUNK_SIZE {
+        if self.chunks.len() as u64 + self.first_chunk <= self.end / CHUNK_SIZE {
             // A restored history may begin in the middle of a chunk.
             let (skipped, length) = ((self.end % CHUNK_SIZE) as usize, CHUNK_SIZE as usize);
             let mut chunk = Chunk { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
@@ -253,18 +253,18 @@ impl History {
             chunk.links.resize(skipped, Links::default());
             self.chunks.push_back(chunk);
         }
-        let chunk = self.chunks.back_mut().expect("there is the piece of this position");
+        let chunk = self.chunks.back_mut().expect("the chunk of this position exists");
         chunk.changes.push(Some(change));
         chunk.links.push(links);
         self.end += 1;
     }
 
     /// Adds a change from a snapshot. Returns false if its revision is out of order or compacted.
-    pub fn restore(&mut self, revision: Revision, key: Key, before: Option<Entry>, deletes: bool) -> bool {
+    pub fn restore(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool) -> bool {
         if revision < self.latest().max(self.compacted) {
             return false;
         }
-        self.push(revision, key, before, deletes);
+        self.push(revision, key, before, is_deletion);
         true
     }
 
@@ -276,9 +276,13 @@ impl History {
         let distance = (self.end - previous.0) as u32;
         let earlier = self.links_mut(previous);
         earlier.next = distance;
-        let further = if earlier.far != 0 && earlier.steps < STRIDE { earlier.far.checked_add(distance) } else { None };
-        let (far, steps) = further.map_or((distance, 1), |far| (far, earlier.steps + 1));
-        Links { next: 0, previous: distance, far, steps }
+        let further = if earlier.skip != 0 && earlier.skip_count < SKIP_COUNT_MAX {
+            earlier.skip.checked_add(distance)
+        } else {
+            None
+        };
+        let (skip, skip_count) = further.map_or((distance, 1), |skip| (skip, earlier.skip_count + 1));
+        Links { next: 0, previous: distance, skip, skip_count }
     }
 
     /// Removes the latest change.
@@ -292,13 +296,13 @@ impl History {
         self.end -= 1;
         self.bytes -= change.weight();
         self.fingerprint = self.fingerprint.wrapping_sub(change.hash(self.end));
-        if change.deletes {
-            self.absent.remove(&change.key);
+        if change.is_deletion {
+            self.deleted_keys.remove(&change.key);
         }
         if let Some(previous) = self.end().back(links.previous).filter(|previous| previous.0 >= self.first) {
             self.links_mut(previous).next = 0;
             if change.before.is_none() {
-                self.absent.insert(change.key.clone(), previous);
+                self.deleted_keys.insert(change.key.clone(), previous);
             }
         }
         change
@@ -309,9 +313,9 @@ impl History {
         let later = |position| self.get(position).filter(|change| change.revision > revision);
         let (mut position, mut change) = (latest, later(latest)?);
         loop {
-            let Links { previous, far, .. } = *self.links(position);
+            let Links { previous, skip, .. } = *self.links(position);
             let earlier = |distance| position.back(distance).and_then(|earlier| Some((earlier, later(earlier)?)));
-            match earlier(far).or_else(|| earlier(previous)) {
+            match earlier(skip).or_else(|| earlier(previous)) {
                 Some(earlier) => (position, change) = earlier,
                 None => return Some(change),
             }
@@ -319,10 +323,10 @@ impl History {
     }
 
     /// The state of the key after the given retained change.
-    pub fn after(&self, position: Position, change: &Change) -> StateAfter<'_> {
+    pub fn state_after(&self, position: Position, change: &Change) -> StateAfter<'_> {
         let next = self.links(position).next;
         match self.get(Position(position.0 + u64::from(next))).map(|next| &next.before) {
-            _ if change.deletes => StateAfter::Absent,
+            _ if change.is_deletion => StateAfter::Absent,
             Some(Some(entry)) if next != 0 => StateAfter::Replaced(entry),
             _ => StateAfter::Current,
         }
@@ -351,9 +355,9 @@ impl History {
     fn forget_first(&mut self) {
         let change = self.get(self.first()).expect("there is a change");
         let (weight, hash) = (change.weight(), change.hash(self.first));
-        if change.deletes && self.links(self.first()).next == 0 {
+        if change.is_deletion && self.links(self.first()).next == 0 {
             let key = change.key.clone();
-            self.absent.remove(&key);
+            self.deleted_keys.remove(&key);
         }
         self.bytes -= weight;
         self.fingerprint = self.fingerprint.wrapping_sub(hash);
@@ -364,22 +368,22 @@ impl History {
     /// Keeps the retained changes in memory until [`History::unpin`].
     pub fn pin(&mut self) {
         self.unpin();
-        self.pinned = Some(self.first);
+        self.pinned_from = Some(self.first);
     }
 
     pub fn unpin(&mut self) {
-        self.pinned = None;
+        self.pinned_from = None;
         self.free();
     }
 
     fn free(&mut self) {
-        while self.freed < self.pinned.unwrap_or(self.first) {
-            let index = (self.freed % CHUNK_SIZE) as usize;
+        while self.freed_until < self.pinned_from.unwrap_or(self.first) {
+            let index = (self.freed_until % CHUNK_SIZE) as usize;
             self.chunks[0].changes[index] = None;
-            self.freed += 1;
-            if self.freed.is_multiple_of(CHUNK_SIZE) {
+            self.freed_until += 1;
+            if self.freed_until.is_multiple_of(CHUNK_SIZE) {
                 self.chunks.pop_front();
-                self.base += 1;
+                self.first_chunk += 1;
             }
         }
     }

@@ -19,7 +19,7 @@ pub(super) struct Key {
     head: [u8; HEAD_BYTES],
     /// The whole key if it does not fit into the head, shared by all copies. `Arc<Box<..>>` takes one word here;
     /// `Arc<[u8]>` would take two.
-    whole: Option<Arc<Box<[u8]>>>,
+    long_key: Option<Arc<Box<[u8]>>>,
 }
 
 impl Key {
@@ -28,13 +28,13 @@ impl Key {
         let inline_len = key.len().min(HEAD_BYTES - 1);
         head[..inline_len].copy_from_slice(&key[..inline_len]);
         head[HEAD_BYTES - 1] = key.len().min(HEAD_BYTES) as u8;
-        Self { head, whole: (key.len() >= HEAD_BYTES).then(|| Arc::new(Box::from(key))) }
+        Self { head, long_key: (key.len() >= HEAD_BYTES).then(|| Arc::new(Box::from(key))) }
     }
 
     #[inline]
     pub fn as_slice(&self) -> &[u8] {
-        match &self.whole {
-            Some(whole) => whole,
+        match &self.long_key {
+            Some(long_key) => long_key,
             None => &self.head[..usize::from(self.head[HEAD_BYTES - 1])],
         }
     }
@@ -62,7 +62,7 @@ impl Ord for Key {
                 return if one < other { Ordering::Less } else { Ordering::Greater };
             }
         }
-        self.whole.cmp(&other.whole)
+        self.long_key.cmp(&other.long_key)
     }
 }
 

@@ -4,7 +4,7 @@
 //! paused leader expires no leases when it resumes.
 
 use super::key::Key;
-use crate::{reply::DELETIONS_MAX, watch::deletion_bytes};
+use crate::{reply::DELETION_EVENT_BYTES_MAX, watch::deletion_bytes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
@@ -38,15 +38,15 @@ struct Lease {
 
 /// All leases.
 ///
-/// - `ends` holds one entry per lease, ordered by expiry time.
+/// - `by_expiry` holds one entry per lease, ordered by expiry time.
 /// - `fingerprint` is the sum of the leases' hashes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
-    ends: BTreeSet<(Time, LeaseId)>,
+    by_expiry: BTreeSet<(Time, LeaseId)>,
     fingerprint: u64,
     /// The next lease id in a restored cluster. In other clusters it is 0, and ids are derived from log positions.
-    pub counter: u64,
+    pub id_counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
 }
 
@@ -58,25 +58,25 @@ impl Expiry {
 
 impl Leases {
     pub fn fingerprint(&self) -> u64 {
-        self.fingerprint.wrapping_add(self.counter)
+        self.fingerprint.wrapping_add(self.id_counter)
     }
 
     /// Takes the next id from the counter, and skips those that clients have chosen.
     pub fn next_from_counter(&mut self) -> LeaseId {
-        let lease = (self.counter..).map(LeaseId).find(|lease| !self.exists(*lease));
+        let lease = (self.id_counter..).map(LeaseId).find(|lease| !self.exists(*lease));
         let lease = lease.expect("there are fewer leases than numbers");
-        self.counter = lease.0 + 1;
+        self.id_counter = lease.0 + 1;
         lease
     }
 
     /// The log time at which the next lease ends.
-    pub fn next_end(&self) -> Option<Time> {
-        self.ends.first().map(|(end, _)| *end)
+    pub fn next_expiry(&self) -> Option<Time> {
+        self.by_expiry.first().map(|(end, _)| *end)
     }
 
     /// The next expired lease.
     pub fn next_expired(&self, log_time: Time) -> Option<LeaseId> {
-        self.ends.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
+        self.by_expiry.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
     }
 
     pub fn exists(&self, lease: LeaseId) -> bool {
@@ -97,7 +97,7 @@ impl Leases {
     /// one watch message.
     pub fn can_attach(&self, lease: LeaseId, key: &[u8]) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
-        lease.deletion_bytes + deletion_bytes(key) <= DELETIONS_MAX || lease.keys.contains(&Key::new(key))
+        lease.deletion_bytes + deletion_bytes(key) <= DELETION_EVENT_BYTES_MAX || lease.keys.contains(&Key::new(key))
     }
 
     pub fn count(&self) -> usize {
@@ -110,16 +110,16 @@ impl Leases {
     }
 
     /// The unexpired leases, in the order of their ids, starting at `lease`.
-    pub fn from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
+    pub fn ids_from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
         let is_alive = move |(_, lease): &(&LeaseId, &Lease)| lease.expiry.end > log_time;
         self.leases.range(lease..).filter(is_alive).map(|(id, _)| *id)
     }
 
     /// Creates a lease with an id that is not in use.
     pub fn grant(&mut self, lease: LeaseId, expiry: Expiry) {
-        self.keep(lease);
+        self.save_for_snapshot(lease);
         self.fingerprint = self.fingerprint.wrapping_add(expiry.hash(lease));
-        self.ends.insert((expiry.end, lease));
+        self.by_expiry.insert((expiry.end, lease));
         let before = self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0 });
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
@@ -127,21 +127,21 @@ impl Leases {
     /// Resets the TTL of a lease. Returns the TTL, or `None` if the lease has expired or does not exist.
     pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
         let before = self.expiry(lease, log_time)?;
-        self.keep(lease);
+        self.save_for_snapshot(lease);
         let expiry = Expiry { end: log_time + before.ttl, ..before };
         self.fingerprint = self.fingerprint.wrapping_sub(before.hash(lease)).wrapping_add(expiry.hash(lease));
-        self.ends.remove(&(before.end, lease));
-        self.ends.insert((expiry.end, lease));
-        self.leases.get_mut(&lease).expect("it has not ended").expiry = expiry;
+        self.by_expiry.remove(&(before.end, lease));
+        self.by_expiry.insert((expiry.end, lease));
+        self.leases.get_mut(&lease).expect("the lease was found above").expiry = expiry;
         Some(expiry.ttl)
     }
 
     /// Removes a lease, and returns its keys.
-    pub fn end(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
-        self.keep(lease);
+    pub fn remove(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
+        self.save_for_snapshot(lease);
         let Lease { expiry, keys, .. } = self.leases.remove(&lease)?;
         self.fingerprint = self.fingerprint.wrapping_sub(expiry.hash(lease));
-        self.ends.remove(&(expiry.end, lease));
+        self.by_expiry.remove(&(expiry.end, lease));
         Some(keys)
     }
 
@@ -167,7 +167,7 @@ impl Leases {
     // ---- Snapshots.
 
     /// Saves a lease's [`Expiry`] for the snapshot in progress, before it changes.
-    fn keep(&mut self, lease: LeaseId) {
+    fn save_for_snapshot(&mut self, lease: LeaseId) {
         if let Some(capture) = &mut self.capture {
             capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));
         }

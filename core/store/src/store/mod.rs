@@ -29,7 +29,7 @@ use iosdb_core::{
     Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Time,
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
-    service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
+    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
 };
 use key::Key;
 use leases::Leases;
@@ -39,34 +39,34 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The maximum length of a key, or of a bound of a key interval.
-    pub key: usize,
+    pub key_bytes_max: usize,
     /// The maximum length of a value. A value over [`REPLY_MAX`](crate::REPLY_MAX) could be written but not read.
-    pub value: usize,
+    pub value_bytes_max: usize,
     /// The maximum length of an encoded request with all its operations.
-    pub request: usize,
+    pub request_bytes_max: usize,
     /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
     /// requests that add data are refused, except within a [reserve for locks](quota).
-    pub state: u64,
+    pub quota_bytes: u64,
 }
 
 /// By default, values and requests may be as large as in etcd.
 impl Default for Limits {
     fn default() -> Self {
-        Self { key: 4 << 10, value: 3 << 19, request: 2 << 20, state: u64::MAX }
+        Self { key_bytes_max: 4 << 10, value_bytes_max: 3 << 19, request_bytes_max: 2 << 20, quota_bytes: u64::MAX }
     }
 }
 
 /// Bytes that the store needs for an entry besides its key and value.
-const ENTRY_BYTES: u64 = 200;
+const ENTRY_OVERHEAD_BYTES: u64 = 200;
 /// Bytes that the store needs to attach a key to its lease.
-const ATTACHED_BYTES: u64 = 50;
+const LEASE_ATTACHMENT_BYTES: u64 = 50;
 /// Maximum number of alarms: two kinds for each of 64 members.
 const ALARMS_MAX: usize = 128;
 
 /// The key-value store.
 ///
 /// - `revision` never decreases, and no retained change has a higher one.
-/// - `sum` is the sum of the entries' hashes, and `bytes` is the sum of their weights (approximate memory use).
+/// - `hash_sum` is the sum of the entries' hashes, and `bytes` is the sum of their weights (approximate memory use).
 /// - A key is attached to a lease in `leases` if and only if its entry refers to that lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Store {
@@ -79,14 +79,13 @@ pub struct Store {
     entries: Entries,
     history: History,
     leases: Leases,
-    sum: u64,
+    hash_sum: u64,
     bytes: u64,
     /// The part of `bytes` that counts against the [reserve](quota).
     reserved_bytes: u64,
     /// The alarms that operators have raised, at most [`ALARMS_MAX`].
     alarms: BTreeSet<Alarm>,
-    /// The snapshot in progress.
-    snapshotting: Option<snapshot::SnapshotProgress>,
+    snapshot_progress: Option<snapshot::SnapshotProgress>,
 }
 
 /// The value of a key, with its metadata.
@@ -109,8 +108,8 @@ impl Entry {
     }
 
     fn weight(&self, key: &Key) -> u64 {
-        let attached = if self.metadata.lease == LeaseId::NONE { 0 } else { ATTACHED_BYTES };
-        ENTRY_BYTES + attached + (key.as_slice().len() + self.value.len()) as u64
+        let attached = if self.metadata.lease == LeaseId::NONE { 0 } else { LEASE_ATTACHMENT_BYTES };
+        ENTRY_OVERHEAD_BYTES + attached + (key.as_slice().len() + self.value.len()) as u64
     }
 
     fn pair<'a>(&'a self, key: &'a [u8]) -> Pair<'a> {
@@ -135,11 +134,11 @@ impl Store {
             entries: Entries::default(),
             history: History::default(),
             leases: Leases::default(),
-            sum: 0,
+            hash_sum: 0,
             bytes: 0,
             reserved_bytes: 0,
             alarms: BTreeSet::new(),
-            snapshotting: None,
+            snapshot_progress: None,
         }
     }
 
@@ -171,10 +170,10 @@ impl Store {
 
     /// Adds an entry for a key that must be absent.
     fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
-        if let Some(snapshotting) = &mut self.snapshotting {
-            snapshotting.entries.keep(&key, || None);
+        if let Some(snapshot_progress) = &mut self.snapshot_progress {
+            snapshot_progress.entries.keep(&key, || None);
         }
-        self.sum = self.sum.wrapping_add(entry.hash);
+        self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.leases.move_key(&key, LeaseId::NONE, entry.metadata.lease);
@@ -188,31 +187,31 @@ impl Store {
             self.create(key.clone(), key_hash, entry);
             return None;
         };
-        if let Some(snapshotting) = &mut self.snapshotting {
-            snapshotting.entries.keep(key, || Some(found.clone()));
+        if let Some(snapshot_progress) = &mut self.snapshot_progress {
+            snapshot_progress.entries.keep(key, || Some(found.clone()));
         }
-        self.sum = self.sum.wrapping_add(entry.hash);
+        self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
         self.reserved_bytes += entry.reserved_weight(key);
         let lease = entry.metadata.lease;
         let before = mem::replace(found, entry);
-        self.forget(key, &before, lease);
+        self.subtract_entry(key, &before, lease);
         Some(before)
     }
 
     /// Removes a key. Returns its entry.
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        if let Some(snapshotting) = &mut self.snapshotting {
-            snapshotting.entries.keep(key, || Some(entry.clone()));
+        if let Some(snapshot_progress) = &mut self.snapshot_progress {
+            snapshot_progress.entries.keep(key, || Some(entry.clone()));
         }
-        self.forget(key, &entry, LeaseId::NONE);
+        self.subtract_entry(key, &entry, LeaseId::NONE);
         Some(entry)
     }
 
     /// Subtracts a replaced or removed entry from all sums, and moves its key to `lease`.
-    fn forget(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
-        self.sum = self.sum.wrapping_sub(before.hash);
+    fn subtract_entry(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
+        self.hash_sum = self.hash_sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
         self.reserved_bytes -= before.reserved_weight(key);
         self.leases.move_key(key, before.metadata.lease, lease);
@@ -222,11 +221,12 @@ impl Store {
     fn fingerprint_from_scratch(&self) -> u64 {
         let hashes = self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| {
             assert!(
-                entry.metadata.lease == LeaseId::NONE || self.leases.keys(entry.metadata.lease).any(|held| held == key)
+                entry.metadata.lease == LeaseId::NONE
+                    || self.leases.keys(entry.metadata.lease).any(|attached| attached == key)
             );
             Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change).hash
         });
-        Self { sum: hashes.fold(0, u64::wrapping_add), ..self.clone() }.fingerprint()
+        Self { hash_sum: hashes.fold(0, u64::wrapping_add), ..self.clone() }.fingerprint()
     }
 }
 
@@ -239,7 +239,7 @@ impl Service for Store {
         self.revision
     }
 
-    fn advance(&mut self, at: &Applied) {
+    fn advance(&mut self, at: &ApplyContext) {
         self.log_time = at.log_time;
         self.expire_leases();
     }
@@ -247,20 +247,20 @@ impl Service for Store {
     fn next_expiry(&self) -> Option<Time> {
         // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
         // number of leases.
-        self.leases.next_end().map(|end| end.max(self.log_time))
+        self.leases.next_expiry().map(|end| end.max(self.log_time))
     }
 
-    fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         self.execute(at, request, reply);
     }
 
-    fn anticipate<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
-        let first = |request| List::<Operation<'_>>::new(request).into_iter().next()??.key();
-        self.entries.anticipate(requests.filter_map(first), |entry| self.history.anticipate(entry.change));
+    fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
+        let first_key = |request| List::<Operation<'_>>::new(request).into_iter().next()??.key();
+        self.entries.prefetch(requests.filter_map(first_key), |entry| self.history.prefetch(entry.change));
     }
 
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        reply::abridge(reply, brief);
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        reply::write_brief_reply(reply, brief);
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
@@ -271,9 +271,9 @@ impl Service for Store {
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
-        check_length(self.limits.request, request)?;
-        let needed = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
-        if access == Access::Read && needed == Access::Write {
+        check_length(self.limits.request_bytes_max, request)?;
+        let required_access = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
+        if access == Access::Read && required_access == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
         }
         self.check_sizes(List::new(request))?;
@@ -289,7 +289,7 @@ impl Service for Store {
         let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
             return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
         };
-        check_length(self.limits.key, keys.longest())?;
+        check_length(self.limits.key_bytes_max, keys.longest_bound())?;
         let end = match keys {
             Keys::One(key) => Some([key, b"\0"].concat()),
             Keys::Between(_, end) => Some(end.to_vec()),
@@ -311,7 +311,7 @@ impl Service for Store {
     }
 
     fn usage(&self) -> Usage {
-        let quota = if self.limits.state == u64::MAX { 0 } else { self.limits.state };
+        let quota = if self.limits.quota_bytes == u64::MAX { 0 } else { self.limits.quota_bytes };
         Usage {
             state: Utilization { used: self.bytes(), limit: quota },
             history: Utilization { used: self.history.bytes(), limit: self.history_bytes },
@@ -332,13 +332,13 @@ impl Service for Store {
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
-        let watch = Watch::from_bytes(watch).expect("the keys of this watch were asked for before");
+        let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
         self.collect_events(&watch, from, room, events)
     }
 
     fn fingerprint(&self) -> u64 {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
-        let state = hash_words([self.sum, history, leases, self.log_time.0]);
+        let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -367,18 +367,18 @@ impl Service for Store {
     }
 
     fn start_restored(&mut self, first: u64) {
-        self.continue_at(first);
+        self.restart_counters_at(first);
     }
 }
 
 impl Store {
     fn check_sizes(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         for operation in operations.items() {
-            check_length(self.limits.key, operation.key().unwrap_or_default())?;
-            check_length(self.limits.value, operation.value().unwrap_or_default())?;
+            check_length(self.limits.key_bytes_max, operation.key().unwrap_or_default())?;
+            check_length(self.limits.value_bytes_max, operation.value().unwrap_or_default())?;
             if let Operation::If { compares, then, otherwise } = operation {
                 for compare in compares.items() {
-                    check_length(self.limits.key, compare.keys.longest())?;
+                    check_length(self.limits.key_bytes_max, compare.keys.longest_bound())?;
                 }
                 self.check_sizes(then)?;
                 self.check_sizes(otherwise)?;

@@ -1,9 +1,9 @@
-//! Admission of writes while the store is over its quota ([`Limits::state`](super::Limits::state)), or has an alarm.
+//! Admission of writes while the store is over its [quota](super::Limits::quota_bytes), or has an alarm.
 //!
 //! The quota blocks only growth. An operator who cleans up needs locks, and running programs must update their
 //! counters, so three kinds of requests are still admitted:
 //! - those that cause no net growth of the state;
-//! - those that add at most [`SLACK`] bytes, which is less than any new key;
+//! - those that add at most [`SLACK_BYTES`] bytes, which is less than any new key;
 //! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
 //!   not depend on the rest of the state, because writes that were admitted together may far exceed the quota.
 //!
@@ -11,45 +11,45 @@
 //! two kinds are admitted only while the state is below a ceiling. Above the ceiling, both branches of a transaction
 //! count, and deletions do not offset puts.
 
-use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
-use crate::{Attach, List, Operation, Put, reply::Writer};
+use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
+use crate::{List, Operation, Put, PutLease, reply::Writer};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, message::AlarmKind, service::RequestError};
 
 /// Bytes by which a request may lengthen existing values.
-const SLACK: u64 = 64;
+const SLACK_BYTES: u64 = 64;
 /// An entry may use the reserve only if its key and value total at most this many bytes. A lock fits; a Kubernetes
 /// event does not.
-const RESERVED_ENTRY_MAX: usize = 512;
+const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
-const RESERVE_MIN: u64 = 256 << 10;
+const RESERVE_BYTES_MIN: u64 = 256 << 10;
 /// The ceiling is 25% above the quota, but at least this many bytes (the size of a leader's queue) above it.
-const HEADROOM_MIN: u64 = 64 << 20;
+const HEADROOM_BYTES_MIN: u64 = 64 << 20;
 /// At most this many keys of a deletion count as freed space. This bounds the time of the check.
 const DELETED_KEYS_MAX: usize = 128;
 
-/// What a request does to the size of the state, in bytes.
+/// The effect of a request on the size of the state.
 #[derive(Clone, Copy, Default)]
 struct Growth {
-    added: u64,
-    freed: u64,
+    added_bytes: u64,
+    freed_bytes: u64,
     /// Bytes of new leases, and of new short keys with a lease.
-    reserved: u64,
+    reserved_bytes: u64,
 }
 
 impl Store {
     pub(super) fn check_quota(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
-        let quota = self.limits.state;
+        let quota = self.limits.quota_bytes;
         if self.bytes() <= quota {
             return Ok(());
         }
-        let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_MIN);
+        let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
         let mut growth = Growth::default();
-        self.estimate(operations, is_below_ceiling, &mut growth, &mut Writer::new(&mut Vec::new()));
-        let allowance = if is_below_ceiling { growth.freed + SLACK } else { 0 };
-        let fits_reserve = self.reserve_used() + growth.reserved <= (quota / 16).max(RESERVE_MIN);
-        let added = growth.added + if fits_reserve { 0 } else { growth.reserved };
-        if added > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
+        self.estimate_growth(operations, is_below_ceiling, &mut growth, &mut Writer::new(&mut Vec::new()));
+        let allowance = if is_below_ceiling { growth.freed_bytes + SLACK_BYTES } else { 0 };
+        let fits_reserve = self.reserve_used() + growth.reserved_bytes <= (quota / 16).max(RESERVE_BYTES_MIN);
+        let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };
+        if added_bytes > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }
 
     /// Bytes of all leases and of their short keys.
@@ -59,7 +59,7 @@ impl Store {
 
     /// Adds the effect of `operations` to `growth`. With `trusts_state`, counts only the branch that the current state
     /// selects; otherwise counts both. `writer` limits the number of keys that conditions visit.
-    fn estimate(
+    fn estimate_growth(
         &self,
         operations: List<'_, Operation<'_>>,
         trusts_state: bool,
@@ -67,29 +67,29 @@ impl Store {
         writer: &mut Writer<'_>,
     ) {
         for operation in operations.items() {
-            if !trusts_state && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
+            if !trusts_state && let Operation::Put(Put { key, lease: PutLease::To(LeaseId::NONE), .. }) = operation {
                 // Detaching a key from its lease counts as growth. Otherwise the reserve could be refilled endlessly.
-                growth.added += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
+                growth.added_bytes += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
             }
             match operation {
                 Operation::Put(Put { key, value: Some(value), lease, .. }) => match self.entries.get(key) {
                     Some(entry) => growth.resize(entry.value.len(), value.len()),
-                    None => growth.create(key.len() + value.len(), lease != Attach::To(LeaseId::NONE)),
+                    None => growth.create(key.len() + value.len(), lease != PutLease::To(LeaseId::NONE)),
                 },
                 Operation::PutSequential { prefix, value, lease } => {
                     growth.create(prefix.len() + value.len(), lease != LeaseId::NONE);
                 }
                 Operation::Put(Put { value: None, .. }) => {}
-                Operation::Grant { .. } => growth.reserved += LEASE_BYTES,
+                Operation::Grant { .. } => growth.reserved_bytes += LEASE_BYTES,
                 Operation::Delete { keys, limit, .. } => {
                     let deleted = self.entries_at(keys, Revision(u64::MAX)).take(DELETED_KEYS_MAX.min(limit as usize));
-                    growth.freed += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
+                    growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.all_hold(compares, writer).ok().filter(|_| trusts_state);
+                    let succeeded = self.all_hold(compares, writer).ok().filter(|_| trusts_state);
                     for (branch, condition) in [(then, true), (otherwise, false)] {
-                        if held.is_none_or(|held| held == condition) {
-                            self.estimate(branch, trusts_state, growth, writer);
+                        if succeeded.is_none_or(|succeeded| succeeded == condition) {
+                            self.estimate_growth(branch, trusts_state, growth, writer);
                         }
                     }
                 }
@@ -97,7 +97,7 @@ impl Store {
                     let length = other.value().map_or(0, <[u8]>::len);
                     match other.written_key() {
                         Some(key) if self.entries.get(key).is_none() => growth.create(key.len() + length, false),
-                        _ => growth.added += length as u64,
+                        _ => growth.added_bytes += length as u64,
                     }
                 }
             }
@@ -114,20 +114,24 @@ impl Store {
 impl Entry {
     /// The part of this entry's weight that counts against the reserve.
     pub(super) fn reserved_weight(&self, key: &Key) -> u64 {
-        let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_MAX;
+        let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_BYTES_MAX;
         if self.metadata.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }
     }
 }
 
 impl Growth {
     fn create(&mut self, length: usize, has_lease: bool) {
-        let sum = if has_lease && length <= RESERVED_ENTRY_MAX { &mut self.reserved } else { &mut self.added };
-        *sum += ENTRY_BYTES + length as u64;
+        let sum = if has_lease && length <= RESERVED_ENTRY_BYTES_MAX {
+            &mut self.reserved_bytes
+        } else {
+            &mut self.added_bytes
+        };
+        *sum += ENTRY_OVERHEAD_BYTES + length as u64;
     }
 
     fn resize(&mut self, before: usize, after: usize) {
-        self.added += after.saturating_sub(before) as u64;
-        self.freed += before.saturating_sub(after) as u64;
+        self.added_bytes += after.saturating_sub(before) as u64;
+        self.freed_bytes += before.saturating_sub(after) as u64;
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::{Entry, Store, key::Key};
 use crate::{
-    By, Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, Target,
-    reply::{REQUEST_VISITED_MAX, Writer},
+    Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target,
+    reply::{REQUEST_VISITED_KEYS_MAX, Writer},
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
@@ -15,11 +15,11 @@ pub const VISITED_MAX: usize = 10_000;
 
 /// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Completeness {
+pub(super) enum Pagination {
     /// The client requests the next page.
-    Partial,
+    Allowed,
     /// The result must be complete: the request writes, so the client cannot read a further page in the same state.
-    Full,
+    Forbidden,
 }
 
 impl Store {
@@ -32,10 +32,11 @@ impl Store {
         for operation in operations {
             match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.all_hold(compares, writer)?;
-                    writer.branch(held, |writer| self.read_all(if held { then } else { otherwise }, writer))?;
+                    let succeeded = self.all_hold(compares, writer)?;
+                    writer
+                        .branch(succeeded, |writer| self.read_all(if succeeded { then } else { otherwise }, writer))?;
                 }
-                operation => self.read(operation, Completeness::Partial, writer)?,
+                operation => self.read(operation, Pagination::Allowed, writer)?,
             }
         }
         Ok(())
@@ -45,19 +46,19 @@ impl Store {
     pub(super) fn read(
         &self,
         operation: Operation<'_>,
-        completeness: Completeness,
+        pagination: Pagination,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         match operation {
-            Operation::Range(range) => self.range(&range, completeness, writer),
+            Operation::Range(range) => self.read_range(&range, pagination, writer),
             Operation::ShowLease { lease, keys } => {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                 let left = expiry.end.since(self.log_time);
-                let held = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
-                writer.lease([lease.0, expiry.ttl.0, left.0], held)
+                let attached_keys = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
+                writer.lease([lease.0, expiry.ttl.0, left.0], attached_keys)
             }
             Operation::Leases { from } => {
-                writer.leases(self.leases.from(from, self.log_time));
+                writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())
             }
             _ => Err(ExecutionError::Malformed),
@@ -91,21 +92,21 @@ impl Store {
         Ok(!is_empty || meets_condition(compare, &Metadata::default(), None))
     }
 
-    fn range(
+    fn read_range(
         &self,
         range: &Range<'_>,
-        completeness: Completeness,
+        pagination: Pagination,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let at = match range.at {
             Revision(0) => Revision(u64::MAX),
-            Range::NEGATIVE => return Err(ExecutionError::Compacted(self.history.compacted())),
+            Range::NEGATIVE_REVISION => return Err(ExecutionError::Compacted(self.history.compacted())),
             at if at > self.revision => return Err(ExecutionError::FutureRevision(self.revision)),
             at if at < self.history.compacted() => return Err(ExecutionError::Compacted(self.history.compacted())),
             at => at,
         };
         if range.order != Order::default() {
-            return self.sorted(range, at, writer);
+            return self.read_sorted_range(range, at, writer);
         }
         let mut found = writer.pairs(false);
         if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && at >= self.revision {
@@ -113,11 +114,11 @@ impl Store {
             found.end(self.len() as u64 > u64::from(range.limit), b"");
             return Ok(());
         }
-        let visited_max = if range.part == Part::Count { REQUEST_VISITED_MAX } else { VISITED_MAX };
+        let visited_max = if range.part == Part::Count { REQUEST_VISITED_KEYS_MAX } else { VISITED_MAX };
         for (visited, (key, entry)) in self.entries_at(range.keys, at).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
-            let is_limit = entry.is_some() && found.count() == u64::from(range.limit);
-            let may_visit = !is_limit && visited < visited_max && found.visit().is_ok();
+            let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
+            let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
             let is_taken = may_visit
                 && match (entry, range.part) {
                     (None, _) => true,
@@ -128,7 +129,7 @@ impl Store {
                     (Some(entry), part) => found.push(pair(key, entry, part)).is_ok(),
                 };
             if !is_taken {
-                if !is_limit && completeness == Completeness::Full {
+                if !is_at_limit && pagination == Pagination::Forbidden {
                     return Err(ExecutionError::TooLarge);
                 }
                 found.end(true, key.as_slice());
@@ -140,7 +141,12 @@ impl Store {
     }
 
     /// Reads a range that is sorted by something other than ascending keys. It cannot be paginated.
-    fn sorted(&self, range: &Range<'_>, at: Revision, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    fn read_sorted_range(
+        &self,
+        range: &Range<'_>,
+        at: Revision,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, at) {
             writer.visit()?;
@@ -172,14 +178,15 @@ impl Store {
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A read of the current state skips deleted keys.
         let is_past = at < self.history.latest();
-        let mut absent = self.history.absent(Bound::Included(&from)).take_while(move |_| is_past).peekable();
+        let mut deleted_keys =
+            self.history.deleted_keys(Bound::Included(&from)).take_while(move |_| is_past).peekable();
         let entries = core::iter::from_fn(move || {
-            let is_current = match (current.peek(), absent.peek()) {
+            let is_current = match (current.peek(), deleted_keys.peek()) {
                 (Some((one, _)), Some((other, _))) => one < other,
                 (one, _) => one.is_some(),
             };
             if !is_current {
-                let (key, latest) = absent.next()?;
+                let (key, latest) = deleted_keys.next()?;
                 return Some((key, self.history.first_after(at, latest).and_then(|change| change.before.as_ref())));
             }
             let (key, entry) = current.next()?;
@@ -202,14 +209,14 @@ fn passes_filters(range: &Range<'_>, metadata: &Metadata) -> bool {
     within(range.modified, metadata.modified) && within(range.created, metadata.created)
 }
 
-fn compare_by(by: By, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
+fn compare_by(by: SortBy, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Key, &Entry)) -> Ordering {
     let (a, b) = (&one.metadata, &other.metadata);
     match by {
-        By::Key => one_key.cmp(other_key),
-        By::Version => a.version.cmp(&b.version),
-        By::Created => a.created.cmp(&b.created),
-        By::Modified => a.modified.cmp(&b.modified),
-        By::Value => one.value.cmp(&other.value),
+        SortBy::Key => one_key.cmp(other_key),
+        SortBy::Version => a.version.cmp(&b.version),
+        SortBy::Created => a.created.cmp(&b.created),
+        SortBy::Modified => a.modified.cmp(&b.modified),
+        SortBy::Value => one.value.cmp(&other.value),
     }
 }
 

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 impl Store {
     /// The leases that have not expired, in the order of their ids.
     pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
-        self.leases.from(LeaseId::NONE, self.log_time)
+        self.leases.ids_from(LeaseId::NONE, self.log_time)
     }
 
     /// Drops the history, the alarms, and expired or unwanted leases. Returns the larger of the revision and the lease
@@ -21,29 +21,29 @@ impl Store {
         let next_position = positions.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
         let expiry_cutoff = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
         while let Some(lease) = self.leases.next_expired(expiry_cutoff) {
-            for key in self.leases.end(lease).unwrap_or_default() {
+            for key in self.leases.remove(lease).unwrap_or_default() {
                 self.remove(&key);
             }
         }
         self.history = History::new(Position(next_position), self.revision);
         self.alarms.clear();
-        self.revision.0.max(self.leases.counter)
+        self.revision.0.max(self.leases.id_counter)
     }
 
     /// Moves the revision and the lease id counter to `first`. Each lease gets a new id and its full time to live.
-    pub(super) fn continue_at(&mut self, first: u64) {
+    pub(super) fn restart_counters_at(&mut self, first: u64) {
         self.revision = Revision(first);
         self.history.compact(self.revision);
-        self.leases.counter = first;
+        self.leases.id_counter = first;
         let old_ids: Vec<LeaseId> = self.leases().collect();
         // All new ids are allocated before any old lease is removed, so no new id equals an old one.
         let new_ids: Vec<LeaseId> = old_ids.iter().map(|_| self.leases.next_from_counter()).collect();
         for (old, lease) in old_ids.into_iter().zip(new_ids) {
-            let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");
+            let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("the lease has not expired");
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
-            for key in self.leases.end(old).unwrap_or_default() {
+            for key in self.leases.remove(old).unwrap_or_default() {
                 let Entry { value, metadata, change, .. } =
-                    self.entries.get(key.as_slice()).expect("it exists").clone();
+                    self.entries.get(key.as_slice()).expect("an attached key exists").clone();
                 self.replace(&key, Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change));
             }
         }

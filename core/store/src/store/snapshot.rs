@@ -4,7 +4,7 @@
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
-//! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   oldest first
+//! change  03  revision  is_deletion u8  key  existed u8  [previous entry, without its key]        oldest first
 //! ```
 //! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits, keys are length-prefixed, and a value
 //! takes the rest of its part.
@@ -69,22 +69,22 @@ impl Store {
         let mut head = Vec::from([HEAD]);
         let (first, end) = (self.history.first(), self.history.end());
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
-        if self.leases.counter > 0 || !self.alarms.is_empty() {
-            push_words(&mut head, [self.leases.counter]);
+        if self.leases.id_counter > 0 || !self.alarms.is_empty() {
+            push_words(&mut head, [self.leases.id_counter]);
             self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         }
         let entries = Capture::begin();
-        self.snapshotting =
+        self.snapshot_progress =
             Some(SnapshotProgress { head: Some(head), entries, changes: first..end, stage: SnapshotStage::Leases });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
-        let Some(snapshotting) = &mut self.snapshotting else { return Captured::End };
-        if let Some(head) = snapshotting.head.take() {
+        let Some(snapshot_progress) = &mut self.snapshot_progress else { return Captured::End };
+        if let Some(head) = snapshot_progress.head.take() {
             part.extend_from_slice(&head);
             return Captured::Taken;
         }
-        let (captured, next) = match snapshotting.stage {
+        let (captured, next) = match snapshot_progress.stage {
             SnapshotStage::Leases => {
                 let take = |lease: LeaseId, expiry: Expiry| {
                     part.push(LEASE);
@@ -98,14 +98,14 @@ impl Store {
                     part.push(ENTRY);
                     encode_entry(part, key, entry);
                 };
-                (snapshotting.entries.step(first, take), SnapshotStage::Changes)
+                (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let Some((_, change)) = self.history.range(snapshotting.changes.clone()).next() else {
+                let Some((_, change)) = self.history.range(snapshot_progress.changes.clone()).next() else {
                     self.end_snapshot();
                     return Captured::End;
                 };
-                snapshotting.changes.start.0 += 1;
+                snapshot_progress.changes.start.0 += 1;
                 encode_change(part, change);
                 return Captured::Taken;
             }
@@ -113,12 +113,12 @@ impl Store {
         if captured != Captured::End {
             return captured;
         }
-        snapshotting.stage = next;
+        snapshot_progress.stage = next;
         Captured::Skipped
     }
 
     pub(super) fn end_snapshot(&mut self) {
-        self.snapshotting = None;
+        self.snapshot_progress = None;
         self.leases.snapshot_end();
         self.history.unpin();
     }
@@ -126,15 +126,17 @@ impl Store {
     /// Restores one part. Returns `None` if the part is invalid.
     pub(super) fn restore_part(&mut self, part: &[u8]) -> Option<()> {
         let mut part = Cursor::new(part);
-        let count = |part: &mut Cursor<'_>| part.u64().filter(|count| *count <= SNAPSHOT_COUNTER_MAX);
+        let read_counter =
+            |part: &mut Cursor<'_>| part.u64().filter(|read_counter| *read_counter <= SNAPSHOT_COUNTER_MAX);
         match part.u8()? {
             HEAD => {
-                let (revision, log_time) = (Revision(count(&mut part)?), Time(count(&mut part)?));
-                let (compacted, first) = (Revision(count(&mut part)?), Position(count(&mut part)?));
+                let (revision, log_time) = (Revision(read_counter(&mut part)?), Time(read_counter(&mut part)?));
+                let (compacted, first) = (Revision(read_counter(&mut part)?), Position(read_counter(&mut part)?));
                 (self.revision, self.log_time) = (revision, log_time);
                 self.history = History::new(first, compacted);
                 if !part.is_empty() {
-                    self.leases.counter = count(&mut part).filter(|counter| *counter > 0 || !part.is_empty())?;
+                    self.leases.id_counter =
+                        read_counter(&mut part).filter(|counter| *counter > 0 || !part.is_empty())?;
                 }
                 while !part.is_empty() {
                     self.set_alarm(Alarm::decode(&mut part)?, true)?;
@@ -142,7 +144,7 @@ impl Store {
                 Some(())
             }
             LEASE => {
-                let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(count(&mut part)?));
+                let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(read_counter(&mut part)?));
                 if ttl > TTL_MAX || !self.leases.is_valid_next_id(lease) {
                     return None;
                 }
@@ -162,11 +164,11 @@ impl Store {
                 Some(())
             }
             CHANGE => {
-                let (revision, deletes) = (Revision(count(&mut part)?), part.flag()?);
+                let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
                 let key = part.bytes()?;
                 let before = if part.flag()? { Some(decode_value(xxh3_64(key), &mut part)?) } else { None };
                 let is_valid = part.is_empty() && revision <= self.revision;
-                (is_valid && self.history.restore(revision, Key::new(key), before, deletes)).then_some(())
+                (is_valid && self.history.restore(revision, Key::new(key), before, is_deletion)).then_some(())
             }
             _ => None,
         }
@@ -187,7 +189,7 @@ fn encode_value(part: &mut Vec<u8>, entry: &Entry) {
 fn encode_change(part: &mut Vec<u8>, change: &Change) {
     part.push(CHANGE);
     push_words(part, [change.revision.0]);
-    part.push(u8::from(change.deletes));
+    part.push(u8::from(change.is_deletion));
     push_bytes(part, change.key.as_slice());
     part.push(u8::from(change.before.is_some()));
     if let Some(before) = &change.before {

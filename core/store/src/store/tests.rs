@@ -15,8 +15,8 @@ mod restore;
 mod sessions;
 mod snapshot;
 
-const TOO_LARGE: &str = "refused: the request concerns too many keys or bytes at once; divide it, set limits, or read \
-                         without writing and in the order of keys";
+const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
+                         read-only request sorted by key";
 
 /// A store, and the position of its next request in the log.
 #[derive(Default)]
@@ -28,9 +28,10 @@ pub(super) struct Harness {
 
 impl Harness {
     /// Applies a request as a batch of its own, and checks the invariants.
-    pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
+    pub fn run_encoded(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
-        let at = Applied { index: Index(self.index), position: 0, log_time: self.log_time, caller: Default::default() };
+        let at =
+            ApplyContext { index: Index(self.index), position: 0, log_time: self.log_time, caller: Default::default() };
         self.store.advance(&at);
         let before = self.store.clone();
         let mut reply = b"earlier".to_vec();
@@ -38,7 +39,7 @@ impl Harness {
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
             // A snapshot in progress may have saved entries that were changed and then rolled back.
-            assert!(before.snapshotting.is_some() || self.store == before, "a refused request changes nothing");
+            assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
         assert_eq!(self.store.fingerprint(), self.store.fingerprint_from_scratch());
@@ -46,11 +47,11 @@ impl Harness {
     }
 
     pub fn run(&mut self, operations: &[Operation<'_>]) -> Vec<u8> {
-        self.raw(&encode(operations).unwrap())
+        self.run_encoded(&encode(operations).unwrap())
     }
 
     /// Applies a request with one operation, and returns its result as text.
-    fn one(&mut self, operation: Operation<'_>) -> String {
+    fn run_one(&mut self, operation: Operation<'_>) -> String {
         show(&self.run(&[operation]))
     }
 
@@ -64,23 +65,23 @@ impl Harness {
 /// A reply as text: `key=value@created.modified.version`, with `^lease` if there is one.
 pub(super) fn show(reply: &[u8]) -> String {
     match Reply::decode(reply).unwrap() {
-        Reply::Outcomes(outcomes) => outcomes.iter().map(outcome).collect::<Vec<_>>().join("; "),
+        Reply::Outcomes(outcomes) => outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "),
         Reply::Refused(error) => format!("refused: {error}"),
         Reply::Brief(brief) => format!("{brief}"),
     }
 }
 
-fn outcome(outcome: &OperationReply<'_>) -> String {
+fn show_outcome(outcome: &OperationReply<'_>) -> String {
     match outcome {
-        OperationReply::Found(found) => pairs(found),
+        OperationReply::Found(found) => show_pairs(found),
         OperationReply::Written { previous } => {
-            format!("ok{}", previous.map(|pair| format!(" {}", one_pair(&pair))).unwrap_or_default())
+            format!("ok{}", previous.map(|pair| format!(" {}", show_pair(&pair))).unwrap_or_default())
         }
-        OperationReply::Deleted(found) => format!("deleted {}", pairs(found)),
+        OperationReply::Deleted(found) => format!("deleted {}", show_pairs(found)),
         OperationReply::Number(number) => format!("{number}"),
-        OperationReply::Named(key) => format!("{}", key.escape_ascii()),
-        OperationReply::Branch { held, outcomes } => {
-            format!("{held}({})", outcomes.iter().map(self::outcome).collect::<Vec<_>>().join("; "))
+        OperationReply::CreatedKey(key) => format!("{}", key.escape_ascii()),
+        OperationReply::Branch { succeeded, outcomes } => {
+            format!("{succeeded}({})", outcomes.iter().map(show_outcome).collect::<Vec<_>>().join("; "))
         }
         OperationReply::Granted { lease, ttl } => format!("lease {lease} {ttl}"),
         OperationReply::Refreshed(ttls) => {
@@ -95,8 +96,8 @@ fn outcome(outcome: &OperationReply<'_>) -> String {
     }
 }
 
-fn pairs(found: &Found<'_>) -> String {
-    let mut text: Vec<String> = found.pairs.items().map(|pair| one_pair(&pair)).collect();
+fn show_pairs(found: &Found<'_>) -> String {
+    let mut text: Vec<String> = found.pairs.items().map(|pair| show_pair(&pair)).collect();
     if text.is_empty() {
         text.push(format!("{}", found.count));
     } else {
@@ -108,7 +109,7 @@ fn pairs(found: &Found<'_>) -> String {
     text.join(" ")
 }
 
-fn one_pair(Pair { key, value, metadata }: &Pair<'_>) -> String {
+fn show_pair(Pair { key, value, metadata }: &Pair<'_>) -> String {
     let Metadata { created, modified, version, lease } = metadata;
     let lease = if *lease == LeaseId::NONE { String::new() } else { format!("^{lease}") };
     format!("{}={}@{created}.{modified}.{version}{lease}", key.escape_ascii(), value.escape_ascii())
@@ -120,9 +121,9 @@ const fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
 
 const GET: Operation<'_> = Operation::get(b"k");
 const DELETE: Operation<'_> = Operation::delete(b"k");
-const ALL: Operation<'_> = Operation::Range(Range::new(Keys::ALL));
+const READ_ALL: Operation<'_> = Operation::Range(Range::new(Keys::ALL));
 
-fn at(revision: u64) -> Operation<'static> {
+fn read_all_at(revision: u64) -> Operation<'static> {
     Operation::Range(Range { at: Revision(revision), ..Range::new(Keys::ALL) })
 }
 
@@ -145,7 +146,11 @@ fn revisions_and_versions_track_writes() {
 #[test]
 fn request_is_atomic() {
     let mut harness = Harness::default();
-    harness.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
+    harness.check(
+        &[GET, put(b"k", b"1"), GET, put(b"l", b"2"), READ_ALL],
+        2,
+        "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1",
+    );
     let twice = "refused: the request writes \"k\" twice";
     harness.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
     harness.check(&[put(b"k", b"3"), DELETE], 2, twice);
@@ -153,7 +158,7 @@ fn request_is_atomic() {
     harness.check(
         &[put(b"new", b""), Operation::Increment { key: b"new", by: 1 }],
         2,
-        "refused: the value of \"new\" is not a whole number of 64 bits",
+        "refused: the value of \"new\" is not a 64-bit integer",
     );
     // The second deletion finds nothing.
     harness.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
@@ -162,7 +167,7 @@ fn request_is_atomic() {
         3,
         "refused: the request writes \"m\" twice",
     );
-    harness.check(&[ALL], 3, "l=2@2.2.1");
+    harness.check(&[READ_ALL], 3, "l=2@2.2.1");
 }
 
 #[test]
@@ -190,7 +195,7 @@ fn a_transaction_executes_one_of_its_branches() {
         (compare(Relation::Equal, Target::Lease(LeaseId::NONE)), "true(ok)"),
         (Compare { keys: Keys::ALL, relation: Relation::Greater, target: Target::Version(4) }, "false(k=1@2.5.4)"),
     ] {
-        assert_eq!(show(&harness.raw(&swap(compare, b"1"))), result, "{compare:?}");
+        assert_eq!(show(&harness.run_encoded(&swap(compare, b"1"))), result, "{compare:?}");
     }
     // Conditions see the state before the request, regardless of what the request has written so far.
     let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
@@ -204,13 +209,13 @@ fn put_can_keep_value_or_lease_and_return_previous_entry() {
     let mut harness = Harness::default();
     let lease = LeaseId(7);
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
-    let full = Put { key: b"k", value: Some(b"1"), lease: Attach::To(lease), previous: true };
+    let full = Put { key: b"k", value: Some(b"1"), lease: PutLease::To(lease), previous: true };
     let keep = |value, lease| Operation::Put(Put { value, lease, ..full });
-    harness.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
-    harness.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
+    harness.check(&[keep(None, PutLease::To(lease))], 1, "refused: \"k\" does not exist");
+    harness.check(&[keep(Some(b"1"), PutLease::Keep)], 1, "refused: \"k\" does not exist");
     harness.check(&[Operation::Put(full)], 2, "ok");
-    harness.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
-    harness.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
+    harness.check(&[keep(Some(b"2"), PutLease::Keep)], 3, "ok k=1@2.2.1^7");
+    harness.check(&[keep(None, PutLease::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
     harness.check(&[GET], 4, "k=2@2.4.3");
     let delete = Operation::Delete { keys: Keys::ALL, limit: 1, previous: true };
     harness.check(&[put(b"a", b"1")], 5, "ok");
@@ -225,9 +230,9 @@ fn increment_adds_and_sequential_keys_are_unique() {
     harness.check(&[add(5)], 2, "5");
     harness.check(&[add(-7)], 3, "-2");
     harness.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
-    harness.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
+    harness.check(&[add(1)], 4, "refused: the sum for \"k\" overflows 64 bits");
     harness.check(&[put(b"k", b"1.5")], 5, "ok");
-    harness.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
+    harness.check(&[add(1)], 5, "refused: the value of \"k\" is not a 64-bit integer");
     let next = Operation::PutSequential { prefix: b"q/", value: b"", lease: LeaseId::NONE };
     harness.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
 }
@@ -257,21 +262,21 @@ fn a_range_is_limited_ordered_and_filtered() {
         (Range { modified: (Revision(7), Revision(8)), ..Range::new(Keys::ALL) }, "ab=@4.8.2 a\\xff\\xff=@7.7.1"),
         (Range { created: (Revision(0), Revision(3)), ..Range::new(Keys::ALL) }, "=@3.3.1 b=@2.2.1"),
         (
-            Range { order: Order { by: By::Modified, descending: true }, limit: 2, ..prefix_a },
+            Range { order: Order { by: SortBy::Modified, descending: true }, limit: 2, ..prefix_a },
             "ab=@4.8.2 a\\xff\\xff=@7.7.1 more from ",
         ),
         (
-            Range { order: Order { by: By::Value, descending: false }, limit: 9, ..prefix_a },
+            Range { order: Order { by: SortBy::Value, descending: false }, limit: 9, ..prefix_a },
             "a\\xff=@6.6.1 a=@5.5.1 ab=@4.8.2 a\\xff\\xff=@7.7.1",
         ),
         (
-            Range { order: Order { by: By::Key, descending: true }, limit: 9, ..prefix_a },
+            Range { order: Order { by: SortBy::Key, descending: true }, limit: 9, ..prefix_a },
             "a\\xff\\xff=@7.7.1 a\\xff=@6.6.1 ab=@4.8.2 a=@5.5.1",
         ),
     ] {
-        assert_eq!(harness.one(keys(range)), result, "{range:?}");
+        assert_eq!(harness.run_one(keys(range)), result, "{range:?}");
         let count = Operation::Range(Range { part: Part::Count, ..range });
-        assert!(harness.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
+        assert!(harness.run_one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
     }
     assert_eq!(Keys::with_prefix(b"\xff\xff", b"", &mut Vec::new()), Keys::From(b"\xff\xff"));
     assert_eq!(Keys::with_prefix(b"a\xff", b"b", &mut Vec::new()), Keys::Between(b"b", b"b"));
@@ -308,11 +313,15 @@ fn long_range_is_paginated_at_one_revision() {
     let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
     assert_eq!((count, found.len()), (2, 12), "the limit applies across pages");
 
-    assert_eq!(show(&harness.run(&[put(b"z", b""), ALL])), TOO_LARGE);
+    assert_eq!(show(&harness.run(&[put(b"z", b""), READ_ALL])), TOO_LARGE);
     assert_eq!(harness.store.get(b"z"), None);
     for key in 0..=read::VISITED_MAX as u32 {
-        let at =
-            Applied { index: Index(harness.index), position: key, log_time: Time::ZERO, caller: Default::default() };
+        let at = ApplyContext {
+            index: Index(harness.index),
+            position: key,
+            log_time: Time::ZERO,
+            caller: Default::default(),
+        };
         harness.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();
@@ -332,29 +341,34 @@ fn old_revisions_are_read_until_they_are_compacted() {
     let states =
         ["0", "a=1@2.2.1 b=1@2.2.1", "a=2@2.3.2 b=1@2.2.1", "a=2@2.3.2 c=1@4.4.1", "a=2@2.3.2 b=2@5.5.1 c=1@4.4.1"];
     for (revision, state) in (1..).zip(states) {
-        assert_eq!(harness.one(at(revision)), state);
+        assert_eq!(harness.run_one(read_all_at(revision)), state);
     }
-    assert_eq!(harness.one(at(6)), "refused: that revision is in the future; the current one is 5");
-    assert_eq!(harness.one(Operation::Compact { revision: Revision(3) }), "done");
-    assert_eq!(harness.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
+    assert_eq!(harness.run_one(read_all_at(6)), "refused: that revision is in the future; the current one is 5");
+    assert_eq!(harness.run_one(Operation::Compact { revision: Revision(3) }), "done");
+    assert_eq!(
+        harness.run_one(read_all_at(2)),
+        "refused: that revision is compacted; the oldest one that can be read is 3"
+    );
     for (revision, state) in (1..).zip(states).skip(2) {
-        assert_eq!(harness.one(at(revision)), state);
+        assert_eq!(harness.run_one(read_all_at(revision)), state);
     }
     assert!(
-        harness.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted")
+        harness
+            .run_one(Operation::Compact { revision: Revision(3) })
+            .starts_with("refused: that revision is compacted")
     );
     assert!(
         harness
-            .one(Operation::Compact { revision: Revision(6) })
+            .run_one(Operation::Compact { revision: Revision(6) })
             .starts_with("refused: that revision is in the future")
     );
     // A higher revision could overflow the counter, which would stop every replica.
-    let raise_to_max = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
-    assert_eq!(check(&raise_to_max), Err(BadRequest::TooHigh));
-    assert_eq!(show(&harness.raw(&raise_to_max)), "refused: the bytes are not a request of the store");
-    harness.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
+    let raise_to_max = encode_list(&[Operation::RaiseRevision { revision: Revision(u64::MAX) }]);
+    assert_eq!(check(&raise_to_max), Err(BadRequest::RevisionTooHigh));
+    assert_eq!(show(&harness.run_encoded(&raise_to_max)), "refused: the bytes are not a request of the store");
+    harness.check(&[Operation::RaiseRevision { revision: Revision(100) }], 100, "done");
     harness.check(&[put(b"d", b"1")], 101, "ok");
-    assert_eq!(harness.one(at(50)), states[4]);
+    assert_eq!(harness.run_one(read_all_at(50)), states[4]);
 }
 
 #[test]
@@ -374,10 +388,11 @@ fn the_history_is_compacted_when_it_is_too_large() {
 fn lease_expires_in_log_time_and_deletes_its_keys() {
     let mut harness = Harness::default();
     let lease = LeaseId(7);
-    let attach = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
+    let attach =
+        |key, lease| Operation::Put(Put { key, value: Some(b""), lease: PutLease::To(lease), previous: false });
     harness.check(&[attach(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
-    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
+    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 already exists");
     harness.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
     harness.check(&[attach(b"a", lease), attach(b"b", lease), attach(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
     harness.log_time = Time::ZERO + Span::secs(4);
@@ -389,13 +404,13 @@ fn lease_expires_in_log_time_and_deletes_its_keys() {
     harness.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
     assert_eq!(harness.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
     harness.log_time = Time::ZERO + Span::secs(14);
-    harness.check(&[ALL], 5, "b=@2.4.2");
+    harness.check(&[READ_ALL], 5, "b=@2.4.2");
     assert_eq!(harness.store.next_expiry(), None);
 
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
     harness.check(&[attach(b"a", lease), attach(b"b", lease)], 6, "ok; ok");
     harness.check(&[Operation::Revoke { lease }], 7, "done");
-    harness.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
+    harness.check(&[READ_ALL, Operation::count(Keys::ALL)], 7, "0; 0");
     harness.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
 }
 
@@ -406,7 +421,7 @@ fn small_requests_with_too_large_results_are_refused() {
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
     keys.iter().for_each(|key| _ = harness.run(&[put(key, &value)]));
     for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
-        let put = |key| Operation::Put(Put { key, value, lease: Attach::Keep, previous });
+        let put = |key| Operation::Put(Put { key, value, lease: PutLease::Keep, previous });
         let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
         assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "kept and returned values count toward the limit");
         assert!(!show(&harness.run(&puts[..6])).contains("refused"));
@@ -424,7 +439,7 @@ fn small_requests_with_too_large_results_are_refused() {
         let mut reply = Vec::new();
         harness.store.query(&transaction(conditions), &mut reply);
         assert_eq!(
-            [show(&reply), show(&harness.raw(&transaction(conditions)))],
+            [show(&reply), show(&harness.run_encoded(&transaction(conditions)))],
             [result; 2],
             "{conditions} conditions"
         );
@@ -436,10 +451,11 @@ fn the_deletions_of_one_revision_fit_into_one_message() {
     let mut harness = Harness::default();
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     let keys: Vec<Vec<u8>> = (0..200).map(|key| vec![key; 100_000]).collect();
-    let attach =
-        |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
+    let attach = |key, lease| {
+        Operation::Put(Put { key, value: Some(b""), lease: PutLease::To(LeaseId(lease)), previous: false })
+    };
     let attached = keys.iter().take_while(|key| !show(&harness.run(&[attach(key, 1)])).contains("refused")).count();
-    assert_eq!(attached, reply::DELETIONS_MAX / 100_053);
+    assert_eq!(attached, reply::DELETION_EVENT_BYTES_MAX / 100_053);
     assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "the key is already attached");
     keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
     let (all, revoke) = (
@@ -461,7 +477,7 @@ fn mass_lease_expiry_spans_several_batches() {
             let put = |key: &'static str| Put {
                 key: key.as_bytes(),
                 value: Some(b""),
-                lease: Attach::To(LeaseId(lease)),
+                lease: PutLease::To(LeaseId(lease)),
                 previous: false,
             };
             let puts: Vec<_> = keys.into_iter().map(|key| Operation::Put(put(key.leak()))).collect();
@@ -472,17 +488,13 @@ fn mass_lease_expiry_spans_several_batches() {
     // Before each batch, whole leases are revoked until ten thousand keys are deleted. Here that takes two leases, and
     // the third is revoked before the next batch.
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
-    assert_eq!(
-        harness.store.next_expiry(),
-        Some(harness.log_time),
-        "a leader proposes no batch for a time that has passed"
-    );
+    assert_eq!(harness.store.next_expiry(), Some(harness.log_time), "the next expiry is never in the past");
     harness.check(&[Operation::count(Keys::ALL)], 22, "0");
 }
 
 #[test]
 fn requests_are_checked_before_they_are_proposed() {
-    let limits = Limits { key: 3, value: 4, request: 60, state: 1000 };
+    let limits = Limits { key_bytes_max: 3, value_bytes_max: 4, request_bytes_max: 60, quota_bytes: 1000 };
     let harness = Harness { store: Store::new(limits), ..Harness::default() };
     let check = |harness: &Harness, access, operations: &[Operation<'_>]| {
         harness
@@ -510,14 +522,14 @@ fn malformed_requests_are_rejected() {
         Operation::Range(Range {
             at: Revision(1),
             limit: 2,
-            order: Order { by: By::Value, descending: true },
+            order: Order { by: SortBy::Value, descending: true },
             part: Part::Count,
             modified: (Revision(1), Revision(2)),
             created: (Revision(3), Revision(4)),
             keys: Keys::Between(b"a", b"b"),
         }),
-        Operation::Put(Put { key: b"a", value: None, lease: Attach::Keep, previous: true }),
-        Operation::Put(Put { key: b"a", value: Some(b"1"), lease: Attach::To(LeaseId(1)), previous: false }),
+        Operation::Put(Put { key: b"a", value: None, lease: PutLease::Keep, previous: true }),
+        Operation::Put(Put { key: b"a", value: Some(b"1"), lease: PutLease::To(LeaseId(1)), previous: false }),
         Operation::Delete { keys: Keys::From(b"x"), limit: 3, previous: true },
         Operation::Increment { key: b"n", by: -1 },
         Operation::PutSequential { prefix: b"q", value: b"1", lease: LeaseId(1) },
@@ -537,14 +549,14 @@ fn malformed_requests_are_rejected() {
         Operation::ShowLease { lease: LeaseId(1), keys: true },
         Operation::Leases { from: LeaseId(1) },
         Operation::Compact { revision: Revision(1) },
-        Operation::Raise { revision: Revision(1) },
+        Operation::RaiseRevision { revision: Revision(1) },
         Operation::Alarm { alarm: Alarm { member: 7, kind: iosdb_core::message::AlarmKind::Corrupt }, is_active: true },
     ] {
         assert_eq!(List::<Operation<'_>>::new(&encode(&[single]).unwrap()).items().collect::<Vec<_>>(), [single]);
         assert_eq!(encode(&[single, GET]), Err(BadRequest::NotAlone(single.name())));
     }
     assert_eq!(encode(&[]), Err(BadRequest::Empty));
-    assert_eq!(encode(&[GET; OPERATIONS_MAX + 1]), Err(BadRequest::TooMany));
+    assert_eq!(encode(&[GET; OPERATIONS_MAX + 1]), Err(BadRequest::TooManyOperations));
     assert!(encode(&[GET; OPERATIONS_MAX]).is_ok());
     let mut nested = encode_list(&[GET]);
     for depth in 0..=DEPTH_MAX {
@@ -555,7 +567,7 @@ fn malformed_requests_are_rejected() {
     // Invalid bytes that bypassed validation are refused when they are executed.
     let mut harness = Harness::default();
     let half_valid = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
-    assert_eq!(show(&harness.raw(&half_valid)), "refused: the bytes are not a request of the store");
+    assert_eq!(show(&harness.run_encoded(&half_valid)), "refused: the bytes are not a request of the store");
 }
 
 fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
@@ -564,8 +576,8 @@ fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
     let mut text = String::new();
     for event in List::<Event<'_>>::new(&bytes).items() {
         let kind = if event.deleted { "deleted " } else { "" };
-        let previous = event.previous.map(|pair| format!(" was {}", one_pair(&pair))).unwrap_or_default();
-        text += &format!("{}: {kind}{}{previous}; ", event.revision, one_pair(&event.pair));
+        let previous = event.previous.map(|pair| format!(" was {}", show_pair(&pair))).unwrap_or_default();
+        text += &format!("{}: {kind}{}{previous}; ", event.revision, show_pair(&event.pair));
     }
     format!("{text}next {next}")
 }
@@ -614,5 +626,5 @@ fn allow_rewrites_permits_several_writes_to_one_key() {
         events(&harness.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
         "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
     );
-    assert_eq!(harness.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
+    assert_eq!(harness.run_one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
 }

@@ -1,7 +1,9 @@
 //! Single commands: their help text, how their words become an operation, and how the result is formatted.
 
 use super::InvalidCommand;
-use crate::{Attach, Found, Keys, List, Operation, OperationReply, Pair, Part, Put, Range, Transaction, codec::Codec};
+use crate::{
+    Found, Keys, List, Operation, OperationReply, Pair, Part, Put, PutLease, Range, Transaction, codec::Codec,
+};
 use alloc::{
     borrow::Cow,
     format,
@@ -18,40 +20,44 @@ pub struct Verb {
     pub name: &'static str,
     /// Its arguments, such as `[key] [value]`.
     pub arguments: &'static str,
-    /// A description for users.
-    pub meaning: &'static str,
+    /// The help text for users.
+    pub description: &'static str,
 }
 
 /// The commands, in the order in which the interactive client lists them.
 pub const VERBS: &[Verb] = &[
-    Verb { name: "get", arguments: "[key]", meaning: "to return the value of a given key" },
-    Verb { name: "exists", arguments: "[key]", meaning: "to test if a given key is present" },
+    Verb { name: "get", arguments: "[key]", description: "to return the value of a given key" },
+    Verb { name: "exists", arguments: "[key]", description: "to test if a given key is present" },
     Verb {
         name: "update",
         arguments: "[key] [value]",
-        meaning: "to set the value of a given key, if key already exists then overwrite",
+        description: "to set the value of a given key, if key already exists then overwrite",
     },
-    Verb { name: "delete", arguments: "[key]", meaning: "to remove a key value pair if present" },
-    Verb { name: "count", arguments: "", meaning: "to return the number of keys" },
-    Verb { name: "print", arguments: "", meaning: "to return all key value pairs" },
-    Verb { name: "put", arguments: "[key] [value]", meaning: "the same as update" },
+    Verb { name: "delete", arguments: "[key]", description: "to remove a key value pair if present" },
+    Verb { name: "count", arguments: "", description: "to return the number of keys" },
+    Verb { name: "print", arguments: "", description: "to return all key value pairs" },
+    Verb { name: "put", arguments: "[key] [value]", description: "the same as update" },
     Verb {
         name: "cas",
         arguments: "[key] [old] [new]",
-        meaning: "to set the value of a given key to new if it is old",
+        description: "to set the value of a given key to new if it is old",
     },
     Verb {
         name: "incr",
         arguments: "[key]",
-        meaning: "to add 1, or the number after the key, to a value that is a number",
+        description: "to add 1, or the number after the key, to a value that is a number",
     },
-    Verb { name: "ls", arguments: "[prefix]", meaning: "to return the pairs whose key has the prefix, or all" },
-    Verb { name: "lease grant", arguments: "[ttl]", meaning: "to create a lease, such as for 10s, and return its id" },
-    Verb { name: "lease refresh", arguments: "[id]", meaning: "to start the time of a lease again" },
-    Verb { name: "lease revoke", arguments: "[id]", meaning: "to end a lease and delete its keys" },
-    Verb { name: "lease show", arguments: "[id]", meaning: "to return the time that is left, and the keys" },
-    Verb { name: "lease ls", arguments: "", meaning: "to return the ids of all leases" },
-    Verb { name: "compact", arguments: "[revision]", meaning: "to forget all states before a revision" },
+    Verb { name: "ls", arguments: "[prefix]", description: "to return the pairs whose key has the prefix, or all" },
+    Verb {
+        name: "lease grant",
+        arguments: "[ttl]",
+        description: "to create a lease, such as for 10s, and return its id",
+    },
+    Verb { name: "lease refresh", arguments: "[id]", description: "to reset the time to live of a lease" },
+    Verb { name: "lease revoke", arguments: "[id]", description: "to end a lease and delete its keys" },
+    Verb { name: "lease show", arguments: "[id]", description: "to return the time that is left, and the keys" },
+    Verb { name: "lease ls", arguments: "", description: "to return the ids of all leases" },
+    Verb { name: "compact", arguments: "[revision]", description: "to discard the history before a revision" },
 ];
 
 /// A word of a command.
@@ -66,7 +72,7 @@ const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 
 /// Resolves a command name or alias to the name in [`VERBS`]. The lookup is case-insensitive.
-fn canonical(name: &[u8]) -> &[u8] {
+fn canonical_name(name: &[u8]) -> &[u8] {
     let names = VERBS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
     all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
@@ -79,13 +85,13 @@ struct Options {
     at: Revision,
     limit: u32,
     part: Part,
-    lease: Attach,
+    lease: PutLease,
     is_sequential: bool,
 }
 
 /// Whether `word`, when unquoted, is an option of `command`.
 pub fn is_option(command: &[u8], word: &[u8]) -> bool {
-    let known: &[&[u8]] = match canonical(command) {
+    let known: &[&[u8]] = match canonical_name(command) {
         b"get" | b"ls" => &[b"--prefix", b"--at", b"--rev", b"--limit", b"--keys-only"],
         b"count" => &[b"--prefix", b"--at", b"--rev"],
         b"delete" => &[b"--prefix", b"--limit"],
@@ -102,13 +108,13 @@ fn split_option(word: &[u8]) -> (&[u8], Option<&[u8]>) {
 
 impl Options {
     /// Separates the words after a command into options and arguments.
-    fn take<'w>(command: &[u8], words: &'w [Word<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
+    fn parse<'w>(command: &[u8], words: &'w [Word<'_>]) -> Result<(Self, Vec<&'w [u8]>), InvalidCommand> {
         let mut options = Options {
             is_prefix: false,
             at: Revision(0),
             limit: u32::MAX,
             part: Part::Entries,
-            lease: Attach::To(LeaseId::NONE),
+            lease: PutLease::To(LeaseId::NONE),
             is_sequential: false,
         };
         let (mut words, mut arguments) = (words.iter(), Vec::new());
@@ -135,7 +141,7 @@ impl Options {
                 b"--limit" => options.limit = number(value()?)?,
                 b"--lease" => {
                     let id = value()?;
-                    options.lease = if id == b"keep" { Attach::Keep } else { Attach::To(lease(id)?) };
+                    options.lease = if id == b"keep" { PutLease::Keep } else { PutLease::To(lease(id)?) };
                 }
                 _ if inline_value.is_some() => return Err(InvalidCommand(format!("{shown} takes no value"))),
                 b"--keys-only" => options.part = Part::Keys,
@@ -151,8 +157,8 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
     let Some((name, arguments)) = words.split_first() else {
         return Err(InvalidCommand("there is no command where one is expected".to_string()));
     };
-    let name = canonical(&name.bytes);
-    let (options, arguments) = Options::take(name, arguments)?;
+    let name = canonical_name(&name.bytes);
+    let (options, arguments) = Options::parse(name, arguments)?;
     let Options { is_prefix, at, limit, part, lease: attach, is_sequential } = options;
     let mut end = Vec::new();
     let mut push = |operation: Operation<'_>| operation.encode(request);
@@ -161,7 +167,7 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
             push(Operation::Range(Range { at, ..Range::new(Keys::One(key)) }));
         }
         (b"get", &[_], false) => {
-            return Err(InvalidCommand("--limit and --keys-only belong to get --prefix".to_string()));
+            return Err(InvalidCommand("--limit and --keys-only require get --prefix".to_string()));
         }
         (b"get", &[prefix], true) | (b"ls", &[prefix], _) => {
             push(Operation::Range(Range { at, limit, part, ..Range::new(Keys::with_prefix(prefix, b"", &mut end)) }));
@@ -173,8 +179,8 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
         }
         (b"exists", &[key], false) => push(Operation::count(Keys::One(key))),
         (b"update" | b"put", &[prefix, value], false) if is_sequential => match attach {
-            Attach::To(lease) => push(Operation::PutSequential { prefix, value, lease }),
-            Attach::Keep => return Err(InvalidCommand("a new key has no lease to keep".to_string())),
+            PutLease::To(lease) => push(Operation::PutSequential { prefix, value, lease }),
+            PutLease::Keep => return Err(InvalidCommand("a new key has no lease to keep".to_string())),
         },
         (b"update" | b"put", &[key, value], false) => {
             push(Operation::Put(Put { key, value: Some(value), lease: attach, previous: false }));
@@ -273,13 +279,13 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
             found.count.to_string().into_bytes()
         }
         (_, OperationReply::Number(number)) => number.to_string().into_bytes(),
-        (_, OperationReply::Named(key)) => key.to_vec(),
-        (Operation::If { then, otherwise, .. }, OperationReply::Branch { held, outcomes }) => {
-            let text = held.to_string().into_bytes();
+        (_, OperationReply::CreatedKey(key)) => key.to_vec(),
+        (Operation::If { then, otherwise, .. }, OperationReply::Branch { succeeded, outcomes }) => {
+            let text = succeeded.to_string().into_bytes();
             if is_compare_and_set(*otherwise) || outcomes.is_empty() {
                 return text;
             }
-            let branch = format_outcomes(if *held { *then } else { *otherwise }, outcomes, is_complete);
+            let branch = format_outcomes(if *succeeded { *then } else { *otherwise }, outcomes, is_complete);
             [&text, &b"; "[..], &branch].concat()
         }
         (_, OperationReply::Granted { lease, .. }) => lease.to_string().into_bytes(),
@@ -315,14 +321,14 @@ fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) ->
         (Part::Count, Keys::One(_), _) => return (found.count > 0).to_string().into_bytes(),
         (_, Keys::One(_), Some(pair)) => return pair.value.to_vec(),
         (_, Keys::One(_), None) if is_truncated => {
-            return b"error: the value does not fit into this reply; get it by itself".to_vec();
+            return b"error: the value does not fit into this reply; read it separately".to_vec();
         }
         (_, Keys::One(_), None) => return b"key not found".to_vec(),
         (Part::Count, ..) => found.count.to_string().into_bytes(),
         (part, ..) => format_pairs(part, found),
     };
     if is_truncated {
-        text.extend_from_slice(b"error: there are more, which do not fit into this reply; name a longer prefix");
+        text.extend_from_slice(b"error: the remaining keys do not fit into this reply; use a longer prefix");
     }
     text
 }

@@ -21,7 +21,7 @@ const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
 const RELATIONS: [(&str, Relation); 4] =
     [("=", Relation::Equal), ("!=", Relation::NotEqual), ("<", Relation::Less), (">", Relation::Greater)];
 /// An error message quotes at most this many characters of an unexpected word.
-const QUOTED_MAX: usize = 40;
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// A line, and the part of it that is not parsed yet.
 pub(super) struct Parser<'l> {
@@ -36,10 +36,10 @@ pub(super) struct Parser<'l> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Terminator {
     /// A semicolon, and then another command.
-    Command,
+    Semicolon,
     Else,
     End,
-    Line,
+    EndOfLine,
 }
 
 /// Parses a line into the operations of one request.
@@ -57,7 +57,7 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     loop {
         match parser.take_terminator(words.last())? {
             None => words.extend(parser.word()?),
-            Some(Terminator::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
+            Some(Terminator::EndOfLine) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
             Some(_) => return Err(InvalidCommand("this command needs a line of its own".to_string())),
         }
     }
@@ -77,7 +77,7 @@ impl<'l> Parser<'l> {
     fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
             let terminator = self.command(request)?;
-            if terminator != Terminator::Command {
+            if terminator != Terminator::Semicolon {
                 return Ok(terminator);
             }
         }
@@ -99,7 +99,7 @@ impl<'l> Parser<'l> {
             let hint = match terminator {
                 Terminator::Else => "; to write the word else, put it in quotes",
                 Terminator::End => "; to write the word end, put it in quotes",
-                Terminator::Command | Terminator::Line => "",
+                Terminator::Semicolon | Terminator::EndOfLine => "",
             };
             error_at(at, format!("{why}{hint}"))
         })?;
@@ -116,10 +116,10 @@ impl<'l> Parser<'l> {
                     "the line ends with a semicolon; leave it out, or write \"{last};\" with quotes if that is one word"
                 )));
             }
-            return Ok(Some(Terminator::Command));
+            return Ok(Some(Terminator::Semicolon));
         }
         if self.rest.is_empty() {
-            return Ok(Some(Terminator::Line));
+            return Ok(Some(Terminator::EndOfLine));
         }
         for (word, terminator) in [("else", Terminator::Else), ("end", Terminator::End)] {
             if self.depth > 0 && self.is_next(word) {
@@ -246,7 +246,7 @@ impl<'l> Parser<'l> {
 
     fn unexpected(&self, expected: &str) -> InvalidCommand {
         let word = self.rest.split(' ').next().unwrap_or_default();
-        let found: String = word.chars().take(QUOTED_MAX).collect();
+        let found: String = word.chars().take(QUOTED_CHARS_MAX).collect();
         let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
         error_at(self.position(), format!("expected {expected}, {why}"))
     }
@@ -268,10 +268,10 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     match word.chars().find(|c| c.is_control() || c.is_whitespace()) {
         None => Ok(()),
         Some('\n') => Err(InvalidCommand(
-            "this is more than one line; send one after the other, or join them by \"; \"".to_string(),
+            "this is more than one line; send the lines separately, or join them with \"; \"".to_string(),
         )),
         Some(invisible) => Err(InvalidCommand(format!(
-            "the character {invisible:?} is not a space; put the word in quotes if it belongs to it"
+            "the character {invisible:?} is not a space; if it is part of the word, quote the word"
         ))),
     }
 }
@@ -298,14 +298,14 @@ fn quoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidComman
     let trailing = after.strip_prefix(';').unwrap_or(after);
     if !trailing.is_empty() && !trailing.starts_with(' ') {
         let word = &rest[..rest.len() - after.len()];
-        return Err(InvalidCommand(format!("a word ends with its closing quote, but {word} goes on")));
+        return Err(InvalidCommand(format!("a word ends with its closing quote, but more text follows {word}")));
     }
     Ok((Some(Cow::Owned(word)), after))
 }
 
 /// Parses a text in quotes at the start of `rest`. Returns the text, and the rest after the closing quote.
 fn quoted_text(rest: &str) -> Result<(String, &str), InvalidCommand> {
-    let quote = rest.chars().next().expect("the caller looked");
+    let quote = rest.chars().next().expect("the text starts with a quote");
     let mut text = String::new();
     let mut characters = rest.char_indices().skip(1).peekable();
     while let Some((at, character)) = characters.next() {

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     Index, Time,
-    service::{Applied, Service},
+    service::{ApplyContext, Service},
 };
 
 /// A store that executes one line after the other.
@@ -27,15 +27,15 @@ impl Terminal {
         if access == Access::Read {
             self.store.query(&request, &mut reply);
         } else {
-            let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+            let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
             self.store.apply(&at, &request, &mut reply);
         }
         String::from_utf8(format_reply(&request, &reply).unwrap()).unwrap()
     }
 }
 
-const SEMICOLON: &str = "Invalid command: the line ends with a semicolon; leave it out, or write \";\" with quotes if \
-                         that is one word";
+const TRAILING_SEMICOLON_ERROR: &str = "Invalid command: the line ends with a semicolon; leave it out, or write \
+                                        \";\" with quotes if that is one word";
 
 fn check(dialogue: &[(&str, &str)]) {
     let mut terminal = Terminal::default();
@@ -195,7 +195,7 @@ fn quoted_word_may_contain_any_character() {
         (r#"update k "{\"path\": \"C:\\dir\x\"}"; get k"#, r#"OK; {"path": "C:\dir\x"}"#),
         (r#"update k "it's"; get k"#, "OK; it's"),
         ("update k \"a\tb\r\n\u{a0}\"; get k", "OK; a\tb\r\n\u{a0}"),
-        (r#"update "" ''; get "";"#, SEMICOLON),
+        (r#"update "" ''; get "";"#, TRAILING_SEMICOLON_ERROR),
         (r#"update "" ''; get """#, "OK; "),
     ]);
 }
@@ -233,7 +233,7 @@ fn typing_errors_do_not_become_data() {
         ("incr a 9223372036854775808", "is not a whole number, or too large"),
         ("put a 1 --lease", "--lease needs a word after it; write \"--lease\" with quotes if it is data"),
         ("put a 1 --lease x", "\"x\" is not the id of a lease"),
-        ("get a --limit 1", "--limit and --keys-only belong to get --prefix"),
+        ("get a --limit 1", "--limit and --keys-only require get --prefix"),
         ("get --prefix", "--prefix takes one word, not 0"),
         ("delete --prefix", "to delete all keys: ios delete --all"),
         ("del '' --prefix", "an empty prefix matches every key"),
@@ -262,7 +262,7 @@ fn typing_errors_do_not_become_data() {
         ("update a 1\nupdate b 2", "this is more than one line"),
         ("update a \"1", "the quote \" is not closed"),
         ("update a '", "the quote ' is not closed"),
-        ("update a '1'2", "a word ends with its closing quote, but '1' goes on"),
+        ("update a '1'2", "a word ends with its closing quote, but more text follows '1'"),
         ("update a '1';get a", "a word ends with its closing quote"),
     ] {
         let answer = terminal.execute_line(line);
@@ -316,7 +316,7 @@ fn truncated_results_are_errors() {
     let mut store = Store::default();
     let value = alloc::vec![b'v'; 900_000];
     for key in [&b"a\xff"[..], b"b", b"c"] {
-        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         store.apply(&at, &encode(&[Operation::put(key, &value)]).unwrap(), &mut Vec::new());
     }
     let ask = |line: &str| {
@@ -327,11 +327,11 @@ fn truncated_results_are_errors() {
     };
     let (request, reply) = ask("get b; get b; get b; count");
     let text = format_reply(&request, &reply).unwrap_err();
-    let end = b"; error: the value does not fit into this reply; get it by itself; 3";
+    let end = b"; error: the value does not fit into this reply; read it separately; 3";
     assert!(text.ends_with(end) && text.len() == 2 * (900_000 + 2) + end.len() - 2);
     let (request, reply) = ask("count; print");
     let text = format_reply(&request, &reply).unwrap_err();
-    assert!(text.starts_with(b"3; a\xff, v") && text.ends_with(b"name a longer prefix"));
+    assert!(text.starts_with(b"3; a\xff, v") && text.ends_with(b"use a longer prefix"));
 
     // A listing is paginated if it is the only command of its request.
     let (request, reply) = ask("print");

@@ -5,7 +5,7 @@ use crate::{error::StoreError, monitor::monitor};
 use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_store::{
-    By, Keys, Operation, OperationReply, Order, Range,
+    Keys, Operation, OperationReply, Order, Range, SortBy,
     recipes::{Leader, Observer, RecipeInput},
 };
 use std::{
@@ -26,9 +26,9 @@ impl Election {
         Self(self.0.ttl(ttl))
     }
 
-    /// Sets the timeout of [`Election::campaign`], as [`Lock::within`] does for a lock.
-    pub fn within(self, limit: Duration) -> Self {
-        Self(self.0.within(limit))
+    /// Sets the timeout of [`Election::campaign`], as [`Lock::wait_timeout`] does for a lock.
+    pub fn wait_timeout(self, limit: Duration) -> Self {
+        Self(self.0.wait_timeout(limit))
     }
 
     /// Waits until this client is the leader. Other clients then see `value`. Dropping the future withdraws the
@@ -44,7 +44,7 @@ impl Election {
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
         let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
-        let order = Order { by: By::Created, descending: false };
+        let order = Order { by: SortBy::Created, descending: false };
         let oldest = Range { order, limit: 1, ..Range::new(Keys::with_prefix(&prefix, b"", &mut end)) };
         let leader = self.0.store.execute(Operation::Range(oldest), |_, outcome| match outcome {
             OperationReply::Found(found) => Some(found.first().map(|pair| Leader::of(name, &pair)).transpose()),
@@ -67,7 +67,7 @@ pub struct Leadership(pub(crate) LockGuard);
 
 impl Leadership {
     /// Replaces the value that others see, and returns the revision of the write. After an error other than
-    /// [`StoreError::Lost`], this client still leads, with the previous value.
+    /// [`StoreError::LeadershipLost`], this client still leads, with the previous value.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
         self.0.lease.proclaim(value.as_ref(), self.token()).await
     }
@@ -95,9 +95,9 @@ impl Lease {
             }
             let (result, finished) = monitor(None);
             if progress.holding.is_none() {
-                result.update(|result| *result = Some(Err(StoreError::Lost)));
+                result.update(|result| *result = Some(Err(StoreError::LeadershipLost)));
             } else if progress.value == value {
-                result.update(|result| *result = Some(Ok(progress.proclaimed.unwrap_or(created))));
+                result.update(|result| *result = Some(Ok(progress.proclaimed_revision.unwrap_or(created))));
             } else {
                 let value = Bytes::copy_from_slice(value);
                 progress.proclamation = Some(Proclamation { value: value.clone(), result });
@@ -105,8 +105,8 @@ impl Lease {
             }
             Some(finished)
         };
-        let finished = self.recipe.progress.wait(start).await.ok_or(StoreError::Lost)?;
-        finished.wait(Option::take).await.unwrap_or(Err(StoreError::Lost))
+        let finished = self.recipe.progress.wait(start).await.ok_or(StoreError::LeadershipLost)?;
+        finished.wait(Option::take).await.unwrap_or(Err(StoreError::LeadershipLost))
     }
 }
 

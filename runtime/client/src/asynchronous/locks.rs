@@ -26,12 +26,12 @@ pub struct Lock {
     pub(super) store: Store,
     pub(super) target: Target,
     ttl: Span,
-    within: Span,
+    wait_timeout: Span,
 }
 
 impl Lock {
     pub(super) fn new(store: Store, target: Target) -> Self {
-        Self { store, target, ttl: DEFAULT_TTL, within: Span::FOREVER }
+        Self { store, target, ttl: DEFAULT_TTL, wait_timeout: Span::FOREVER }
     }
 
     /// Sets how long the lock stays held after its holder dies. The default is 10 seconds, the minimum 100 ms.
@@ -41,8 +41,8 @@ impl Lock {
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
     /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
-    pub fn within(self, limit: Duration) -> Self {
-        Self { within: limit.into(), ..self }
+    pub fn wait_timeout(self, limit: Duration) -> Self {
+        Self { wait_timeout: limit.into(), ..self }
     }
 
     /// Waits until the lock is held. Dropping the future removes this client from the lock's queue.
@@ -51,7 +51,7 @@ impl Lock {
         if !(1..=PERMITS_MAX).contains(&permits) {
             return Err(StoreError::Invalid(format!("a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}")));
         }
-        let (lease, fence) = Lease::acquire(&self.store, Some(self.target), self.ttl, self.within).await?;
+        let (lease, fence) = Lease::acquire(&self.store, Some(self.target), self.ttl, self.wait_timeout).await?;
         Ok(LockGuard { lease, fence: fence.expect("a claim with a target has a fence") })
     }
 }
@@ -109,12 +109,16 @@ impl Lease {
         store: &Store,
         target: Option<Target>,
         ttl: Span,
-        within: Span,
+        wait_timeout: Span,
     ) -> Result<(Self, Option<Fence>), StoreError> {
         let now = Clock::default().now();
         let value = target.as_ref().map(|target| target.value.clone()).unwrap_or_default();
-        let options = ClaimOptions { target, ttl, give_up: now + within.max(store.timeout) };
-        let claim = |seed| LimitedClaim { claim: Claim::new(options, seed), limit: now + within, is_queued: false };
+        let options = ClaimOptions { target, ttl, acquire_deadline: now + wait_timeout.max(store.timeout) };
+        let claim = |seed| ClaimWithDeadline {
+            claim: Claim::new(options, seed),
+            wait_deadline: now + wait_timeout,
+            is_queued: false,
+        };
         let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, claim)?;
         let outcome = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
         let Holding { lease, fence, .. } = recipe.progress.wait(outcome).await.unwrap_or(Err(StoreError::CLOSED))?;
@@ -156,15 +160,15 @@ impl Lease {
     }
 }
 
-/// A claim that gives up at `limit`, but only once the cluster has answered that other clients are ahead in the queue.
-/// So a limit of zero still gets a free lock.
-struct LimitedClaim {
+/// A claim that gives up at `wait_deadline`, but only once the cluster has answered that other clients are ahead in the
+/// queue. So a timeout of zero still acquires a free lock.
+struct ClaimWithDeadline {
     claim: Claim,
-    limit: Time,
+    wait_deadline: Time,
     is_queued: bool,
 }
 
-impl Recipe for LimitedClaim {
+impl Recipe for ClaimWithDeadline {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let first_new = out.len();
         self.claim.step(now, input, out);
@@ -177,20 +181,23 @@ impl Recipe for LimitedClaim {
                 _ => {}
             }
         }
-        if self.is_queued && self.limit <= now {
+        if self.is_queued && self.wait_deadline <= now {
             self.is_queued = false;
             let first_new = out.len();
             self.claim.step(now, RecipeInput::Release, out);
             for output in &mut out[first_new..] {
                 if let RecipeOutput::Report(Report::Ended(end)) = output {
-                    *end = End::GivenUp;
+                    *end = End::TimedOut;
                 }
             }
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        Time::earlier(self.claim.deadline(), (self.is_queued && self.limit < Time::NEVER).then_some(self.limit))
+        Time::earlier(
+            self.claim.deadline(),
+            (self.is_queued && self.wait_deadline < Time::NEVER).then_some(self.wait_deadline),
+        )
     }
 }
 
@@ -251,7 +258,7 @@ pub(super) struct Progress {
     blocked_by: Option<String>,
     /// The value of the claim's key, and the revision of the last proclamation that changed it.
     pub value: Bytes,
-    pub proclaimed: Option<Revision>,
+    pub proclaimed_revision: Option<Revision>,
     /// The proclamation in progress. It stays here if its future is dropped, so that a later proclamation does not get
     /// its result.
     pub proclamation: Option<Proclamation>,
@@ -269,8 +276,10 @@ pub(super) struct Proclamation {
 impl Progress {
     fn apply(&mut self, report: Report) {
         match report {
-            Report::Waiting { behind } => self.blocked_by = Some(format!("\"{}\" is ahead", behind.escape_ascii())),
-            Report::Repeating { why } => self.blocked_by = Some(why),
+            Report::Waiting { predecessor } => {
+                self.blocked_by = Some(format!("\"{}\" is ahead", predecessor.escape_ascii()))
+            }
+            Report::Retrying { why } => self.blocked_by = Some(why),
             Report::Held(holding) => (self.holding, self.is_at_risk) = (Some(holding), false),
             Report::Unconfirmed(holding) => (self.holding, self.is_at_risk) = (Some(holding), true),
             Report::Proclaimed { revision } => self.finish_proclamation(Ok(revision)),
@@ -285,7 +294,7 @@ impl Progress {
     fn finish_proclamation(&mut self, outcome: Result<Revision, StoreError>) {
         let Some(Proclamation { value, result }) = self.proclamation.take() else { return };
         if let Ok(revision) = outcome {
-            (self.value, self.proclaimed) = (value, Some(revision));
+            (self.value, self.proclaimed_revision) = (value, Some(revision));
         }
         result.update(|result| *result = Some(outcome));
     }
@@ -296,8 +305,8 @@ impl Progress {
             (End::Released, _) => return Some(StoreError::CLOSED),
             (End::Lost, _) => "it was lost again before this program could use it".to_owned(),
             (End::Failed(why), _) => why.clone(),
-            (End::GivenUp, Some(blocked_by)) => format!("not in time: {blocked_by}"),
-            (End::GivenUp, None) => "the cluster did not answer in time".to_owned(),
+            (End::TimedOut, Some(blocked_by)) => format!("timed out: {blocked_by}"),
+            (End::TimedOut, None) => "the cluster did not answer in time".to_owned(),
         }))
     }
 }

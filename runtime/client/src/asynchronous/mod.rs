@@ -25,7 +25,7 @@
 //!
 //! | dropped future | effect |
 //! | --- | --- |
-//! | a write | the outcome is [unknown](crate::Effect::Unknown): it is executed at most once, perhaps after later writes |
+//! | a write | [unknown](crate::Effect::Unknown): the write is executed at most once, perhaps after later writes |
 //! | a read | none |
 //! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases the lock if just acquired |
 //! | [`Watch::next`], [`Leaders::next`] | none: the next call returns the item |

@@ -57,7 +57,7 @@ impl Store {
     /// Reads a key. Returns `None` if it does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, StoreError> {
         self.execute(Operation::get(key.as_ref()), |_, outcome| match outcome {
-            OperationReply::Found(found) => Some(found.first().map(Value::of)),
+            OperationReply::Found(found) => Some(found.first().map(Value::from_pair)),
             _ => None,
         })
         .await
@@ -120,7 +120,7 @@ impl Store {
         if is_truncated(List::new(&request), std::slice::from_ref(&outcome)) {
             return Err(StoreError::Refused(ExecutionError::TooLarge));
         }
-        Committed::of(revision, &outcome).ok_or(StoreError::UnexpectedReply)
+        Committed::from_reply(revision, &outcome).ok_or(StoreError::UnexpectedReply)
     }
 
     /// Selects the keys that begin with `prefix`, to read, count or delete them.
@@ -190,7 +190,7 @@ impl Store {
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
     /// keys remain for `ttl`. The minimum `ttl` is 100 ms.
-    pub async fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
+    pub async fn grant_with_keep_alive(&self, ttl: Duration) -> Result<Lease, StoreError> {
         Ok(Lease::acquire(self, None, ttl.into(), self.timeout).await?.0)
     }
 

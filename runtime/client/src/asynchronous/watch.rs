@@ -21,7 +21,7 @@ use std::{
 };
 
 /// A watch yields after this many changes, so that a reader with a backlog does not starve other tasks.
-const YIELD_AFTER: u32 = 128;
+const CHANGES_PER_YIELD: u32 = 128;
 
 /// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.
 /// Dropping the stream ends the watch.
@@ -36,14 +36,14 @@ pub struct Watch {
     batches: Monitor<VecDeque<WatchEvent>>,
     /// The rest of the current batch.
     changes: VecDeque<Change>,
-    since_yield: u32,
+    changes_since_yield: u32,
     has_ended: bool,
 }
 
 impl Watch {
     pub(super) fn start(worker: Arc<Worker>, request: Bytes, from: Revision) -> Result<Self, StoreError> {
         let (id, batches) = worker.watch(request, from)?;
-        Ok(Self { worker, id, batches, changes: VecDeque::new(), since_yield: 0, has_ended: false })
+        Ok(Self { worker, id, batches, changes: VecDeque::new(), changes_since_yield: 0, has_ended: false })
     }
 
     /// Waits for the next change.
@@ -52,14 +52,14 @@ impl Watch {
     }
 
     fn poll_change(&mut self, context: &Context<'_>) -> Poll<Option<Result<Change, StoreError>>> {
-        if self.since_yield == YIELD_AFTER {
-            self.since_yield = 0;
+        if self.changes_since_yield == CHANGES_PER_YIELD {
+            self.changes_since_yield = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         while !self.has_ended {
             if let Some(change) = self.changes.pop_front() {
-                self.since_yield += 1;
+                self.changes_since_yield += 1;
                 return Poll::Ready(Some(Ok(change)));
             }
             let batch = ready!(self.batches.poll(context, VecDeque::pop_front));
@@ -79,10 +79,10 @@ impl Watch {
             }
             Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => return Err(StoreError::CLOSED),
         };
-        self.worker.consumed(self.id, payload.len());
+        self.worker.return_credit(self.id, payload.len());
         for event in List::<Event<'_>>::new(&payload) {
             let Event { revision, pair, deleted, .. } = event.ok_or(StoreError::UnexpectedReply)?;
-            let value = (!deleted).then(|| Value::of(pair));
+            let value = (!deleted).then(|| Value::from_pair(pair));
             self.changes.push_back(Change { revision, key: pair.key.to_vec(), value });
         }
         Ok(())

@@ -19,8 +19,8 @@ impl Lock {
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
     /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
-    pub fn within(self, limit: Duration) -> Self {
-        Self(self.0.within(limit))
+    pub fn wait_timeout(self, limit: Duration) -> Self {
+        Self(self.0.wait_timeout(limit))
     }
 
     /// Waits until the lock is held.
@@ -115,9 +115,9 @@ impl Election {
         Self(self.0.ttl(ttl))
     }
 
-    /// Sets the timeout of [`Election::campaign`], as [`Lock::within`] does for a lock.
-    pub fn within(self, limit: Duration) -> Self {
-        Self(self.0.within(limit))
+    /// Sets the timeout of [`Election::campaign`], as [`Lock::wait_timeout`] does for a lock.
+    pub fn wait_timeout(self, limit: Duration) -> Self {
+        Self(self.0.wait_timeout(limit))
     }
 
     /// Waits until this client is the leader. Other clients then see `value`.
@@ -144,7 +144,7 @@ pub struct Leadership(LockGuard);
 
 impl Leadership {
     /// Replaces the value that others see, and returns the revision of the write. After an error other than
-    /// [`StoreError::Lost`], this client still leads, with the previous value.
+    /// [`StoreError::LeadershipLost`], this client still leads, with the previous value.
     pub fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<Revision, StoreError> {
         block_on(self.0.lease.0.proclaim(value.as_ref(), self.token()))
     }

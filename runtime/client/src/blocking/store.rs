@@ -138,8 +138,8 @@ impl Store {
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
     /// keys remain for `ttl`. The minimum `ttl` is 100 ms.
-    pub fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
-        block_on(self.0.keep_lease(ttl)).map(Lease)
+    pub fn grant_with_keep_alive(&self, ttl: Duration) -> Result<Lease, StoreError> {
+        block_on(self.0.grant_with_keep_alive(ttl)).map(Lease)
     }
 
     /// The lock with this name. `ios lock` and `etcdctl lock` take the same locks.

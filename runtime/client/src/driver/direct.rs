@@ -19,7 +19,7 @@ use std::{
 };
 
 /// How long to wait for a node to report its cluster.
-const FIND_TIMEOUT: Span = Span::secs(1);
+const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
 
 /// The prefix of every error about a port that answers but is not a member's client port.
 pub const WRONG_PORT: &str = "not a client port of Ios";
@@ -66,7 +66,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     let deadline = clock.now() + timeout;
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
-        let time_left = deadline.since(clock.now()).min(FIND_TIMEOUT);
+        let time_left = deadline.since(clock.now()).min(FIND_CLUSTER_TIMEOUT);
         match ask(address.as_str(), &ClientRequest::new(0, Body::Members), time_left) {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
                 choice.record_response(address, node, cluster, &members)
@@ -81,7 +81,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
             return Ok(cluster);
         }
     }
-    Err(io::Error::other(choice.obstacle().unwrap_or_else(|| errors.join("; "))))
+    Err(io::Error::other(choice.explain_failure().unwrap_or_else(|| errors.join("; "))))
 }
 
 /// A connection to one node, for one request at a time.

@@ -9,31 +9,31 @@ use std::collections::VecDeque;
 pub(super) struct Inputs {
     by_lane: Vec<Vec<ClientInput>>,
     /// Lanes with inputs, without duplicates.
-    waiting: VecDeque<usize>,
+    pending_lanes: VecDeque<usize>,
 }
 
 impl Inputs {
     pub fn new(lanes: usize) -> Self {
-        Self { by_lane: (0..lanes).map(|_| Vec::new()).collect(), waiting: VecDeque::new() }
+        Self { by_lane: (0..lanes).map(|_| Vec::new()).collect(), pending_lanes: VecDeque::new() }
     }
 
     pub fn push(&mut self, lane: usize, input: ClientInput) {
         let inputs = &mut self.by_lane[lane];
         if inputs.is_empty() {
-            self.waiting.push_back(lane);
+            self.pending_lanes.push_back(lane);
         }
         inputs.push(input);
     }
 
-    /// Swaps the inputs of the next waiting lane into `empty`, and returns that lane's index.
-    pub fn take(&mut self, empty: &mut Vec<ClientInput>) -> Option<usize> {
-        assert!(empty.is_empty(), "the previous inputs have been delivered");
-        let lane = self.waiting.pop_front()?;
-        std::mem::swap(&mut self.by_lane[lane], empty);
+    /// Swaps the inputs of the next pending lane into `buffer`, which must be empty, and returns that lane's index.
+    pub fn take(&mut self, buffer: &mut Vec<ClientInput>) -> Option<usize> {
+        assert!(buffer.is_empty(), "the previous inputs have been delivered");
+        let lane = self.pending_lanes.pop_front()?;
+        std::mem::swap(&mut self.by_lane[lane], buffer);
         Some(lane)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending_lanes.is_empty()
     }
 }

@@ -47,7 +47,7 @@ use iosdb_core::{
 use iosdb_net::{
     BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
     clock::Clock,
-    list_once,
+    enqueue_once,
     names::{Address, Resolver},
     random,
 };
@@ -69,7 +69,7 @@ const WAKER: Token = Token(usize::MAX - 1);
 const POLL_EVENTS_MAX: usize = 256;
 /// TCP keepalive probes begin after this long without traffic, so that a dead member is noticed before the next
 /// request.
-const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
+const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// A member that acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of lanes: each holds a session in the cluster.
@@ -105,7 +105,7 @@ pub struct Completion {
     pub operation: OperationId,
     pub outcome: Outcome,
     /// How many times the operation was sent. An operation that was never sent also reports 1.
-    pub tries: u32,
+    pub attempts: u32,
     /// When the outcome became known, on the clock of [`Driver::now`].
     pub at: Time,
 }
@@ -137,14 +137,14 @@ pub struct Driver {
     /// The cluster of all lanes, once one of them has confirmed it.
     cluster: Option<ClusterId>,
     routes: Routes,
-    /// Lanes that wait for a name to be resolved before they can connect.
-    names: Resolver<(usize, EndpointId)>,
+    /// Resolves host names for the lanes that wait to connect.
+    resolver: Resolver<(usize, EndpointId)>,
     /// The open connections. The key of each is also its poll token.
     connections: Slab<SharedConnection>,
     /// Connections with an event or unread data, without duplicates. Some may be closed already.
-    ready: Vec<u64>,
+    ready_connections: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
-    unsent: Vec<u64>,
+    connections_to_flush: Vec<u64>,
     /// No lane has a deadline before this time.
     wake_at: Time,
     connections_max: usize,
@@ -159,9 +159,9 @@ pub struct Driver {
     completions: Vec<Completion>,
     watch_events: VecDeque<WatchEvent>,
     /// Number of watches started so far. The id of a watch determines its lane.
-    watches: u64,
+    watch_count: u64,
     /// The number of attempts for each operation that was sent more than once.
-    retried: BTreeMap<OperationId, u32>,
+    attempt_counts: BTreeMap<OperationId, u32>,
     read_buffer: ReadBuffer,
     io_batch: IoBatch,
     /// The error of the last connection attempt to each address.
@@ -177,10 +177,10 @@ struct Lane {
     /// The `host:port` of each endpoint. Names are resolved again for every connection.
     addresses: Vec<String>,
     /// For each endpoint, the key of the connection that the lane is attached to.
-    attached: Vec<Option<u64>>,
+    connection_keys: Vec<Option<u64>>,
     /// Number of operations submitted and not finished.
-    outstanding: usize,
-    closed: bool,
+    pending_operations: usize,
+    is_closed: bool,
 }
 
 impl Driver {
@@ -200,8 +200,8 @@ impl Driver {
         }
         let lane = |_| {
             let client = Client::new(addresses.to_owned(), client_options.clone(), random()? as u64, now);
-            let (addresses, attached) = (addresses.to_owned(), vec![None; addresses.len()]);
-            Ok(Lane { client, addresses, attached, outstanding: 0, closed: false })
+            let (addresses, connection_keys) = (addresses.to_owned(), vec![None; addresses.len()]);
+            Ok(Lane { client, addresses, connection_keys, pending_operations: 0, is_closed: false })
         };
         let lanes: Vec<Lane> = (0..options.sessions).map(lane).collect::<io::Result<_>>()?;
         let poll = Poll::new()?;
@@ -216,11 +216,11 @@ impl Driver {
             lanes,
             cluster: None,
             routes: Routes::new(options.sessions),
-            names: Resolver::new(waker.clone()),
+            resolver: Resolver::new(waker.clone()),
             waker,
             connections: Slab::default(),
-            ready: Vec::new(),
-            unsent: Vec::new(),
+            ready_connections: Vec::new(),
+            connections_to_flush: Vec::new(),
             connections_max: options.connections,
             next_operation: 0,
             next_lane: 0,
@@ -231,8 +231,8 @@ impl Driver {
             out: Vec::new(),
             completions: Vec::new(),
             watch_events: VecDeque::new(),
-            watches: 0,
-            retried: BTreeMap::new(),
+            watch_count: 0,
+            attempt_counts: BTreeMap::new(),
             read_buffer: ReadBuffer::default(),
             io_batch: IoBatch::with_min(BATCH_MIN),
             connection_errors: BTreeMap::new(),
@@ -255,7 +255,7 @@ impl Driver {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
         let lane = self.pick_lane();
-        self.lanes[lane].outstanding += 1;
+        self.lanes[lane].pending_operations += 1;
         let is_urgent = iosdb_store::is_refresh(&payload);
         self.inputs.push(
             lane,
@@ -295,15 +295,15 @@ impl Driver {
 
     /// Watches keys, starting at the revision `from`. [`Driver::next_watch_event`] returns the events.
     pub fn watch(&mut self, payload: Bytes, from: Revision) -> WatchId {
-        let watch = WatchId(self.watches);
-        self.watches += 1;
+        let watch = WatchId(self.watch_count);
+        self.watch_count += 1;
         self.inputs.push(self.lane_of(watch), ClientInput::Watch { watch, payload, from });
         watch
     }
 
     /// Adds `bytes` to the credit of a watch. Without new credit, a watch pauses after [`ClientOptions::watch_credit`]
     /// bytes.
-    pub fn consumed(&mut self, watch: WatchId, bytes: usize) {
+    pub fn add_watch_credit(&mut self, watch: WatchId, bytes: usize) {
         self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
     }
 
@@ -332,10 +332,10 @@ impl Driver {
         self.wait(limit, result_count(self) > before)?;
         self.record_readiness();
         self.attach_resolved();
-        for batch in std::mem::take(&mut self.ready).chunks(BATCH_MAX) {
-            self.io_batch.receive(batch.iter().map(|number| self.connections.get(*number)?.source()));
-            for (slot, number) in batch.iter().enumerate() {
-                self.poll_connection(*number, slot);
+        for batch in std::mem::take(&mut self.ready_connections).chunks(BATCH_MAX) {
+            self.io_batch.receive(batch.iter().map(|key| self.connections.get(*key)?.batch_read_socket()));
+            for (slot, key) in batch.iter().enumerate() {
+                self.poll_connection(*key, slot);
             }
         }
         self.wake_due_lanes();
@@ -347,7 +347,7 @@ impl Driver {
     pub fn close(&mut self, deadline: Time) -> io::Result<()> {
         (0..self.lanes.len()).for_each(|lane| self.inputs.push(lane, ClientInput::Close { deadline }));
         self.step();
-        while !self.lanes.iter().all(|lane| lane.closed) && self.clock.now() < deadline {
+        while !self.lanes.iter().all(|lane| lane.is_closed) && self.clock.now() < deadline {
             self.turn(Some(deadline))?;
         }
         Ok(())
@@ -375,16 +375,16 @@ impl Driver {
     fn pick_lane(&mut self) -> usize {
         let count = self.lanes.len();
         let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
-        let with_room = lanes.find(|lane| self.lanes[*lane].outstanding < self.in_flight_max);
+        let with_room = lanes.find(|lane| self.lanes[*lane].pending_operations < self.in_flight_max);
         let lane = with_room.unwrap_or(self.next_lane);
         self.next_lane = if lane + 1 < count { lane + 1 } else { 0 };
         lane
     }
 
     fn wait(&mut self, limit: Option<Time>, has_results: bool) -> io::Result<()> {
-        let busy = !self.ready.is_empty() || !self.inputs.is_empty() || has_results;
+        let is_busy = !self.ready_connections.is_empty() || !self.inputs.is_empty() || has_results;
         let due = limit.unwrap_or(Time::NEVER).min(self.wake_at);
-        let timeout = if busy {
+        let timeout = if is_busy {
             Some(Duration::ZERO)
         } else {
             self.timer.timeout(self.clock.now(), (due < Time::NEVER).then_some(due))
@@ -401,12 +401,12 @@ impl Driver {
             if event.token() == TIMER {
                 self.timer.fired();
             }
-            let number = event.token().0 as u64;
-            let Some(connection) = self.connections.get_mut(number) else { continue };
+            let key = event.token().0 as u64;
+            let Some(connection) = self.connections.get_mut(key) else { continue };
             connection.stream.ready(event);
-            list_once(&mut self.ready, &mut connection.ready, number);
+            enqueue_once(&mut self.ready_connections, &mut connection.is_ready, key);
             if connection.stream.queued() > 0 {
-                list_once(&mut self.unsent, &mut connection.unsent, number);
+                enqueue_once(&mut self.connections_to_flush, &mut connection.has_unsent, key);
             }
         }
     }
@@ -455,29 +455,30 @@ impl Driver {
             ClientOutput::Connect { endpoint } => self.attach(lane, endpoint),
             ClientOutput::Disconnect { endpoint } => self.detach(lane, endpoint),
             ClientOutput::Send { endpoint, mut request } => {
-                let Some(number) = self.lanes[lane].attached[endpoint.0] else { return };
-                let Some(connection) = self.connections.get_mut(number) else { return };
-                self.routes.mark(lane, &mut request);
+                let Some(key) = self.lanes[lane].connection_keys[endpoint.0] else { return };
+                let Some(connection) = self.connections.get_mut(key) else { return };
+                self.routes.route_request(lane, &mut request);
                 match self.encoder.encode_for_one(&request) {
                     Ok(frame) => connection.stream.push(frame),
                     // The client's options keep requests below the frame limit, so this is a bug. The attempt will time
                     // out.
-                    Err(error) => tracing::error!(%error, "a request of our own cannot be sent"),
+                    Err(error) => tracing::error!(%error, "cannot encode a request"),
                 }
-                list_once(&mut self.unsent, &mut connection.unsent, number);
+                enqueue_once(&mut self.connections_to_flush, &mut connection.has_unsent, key);
             }
             ClientOutput::Learned { endpoint, address } => self.lanes[lane].learn_address(endpoint, address),
             ClientOutput::Complete { operation, outcome } => {
-                let tries = if self.retried.is_empty() { None } else { self.retried.remove(&operation) };
-                self.lanes[lane].outstanding -= 1;
-                self.completions.push(Completion { operation, outcome, tries: tries.unwrap_or(1), at: now });
+                let attempts =
+                    if self.attempt_counts.is_empty() { None } else { self.attempt_counts.remove(&operation) };
+                self.lanes[lane].pending_operations -= 1;
+                self.completions.push(Completion { operation, outcome, attempts: attempts.unwrap_or(1), at: now });
             }
             ClientOutput::Events { watch, next, payload } => {
                 self.watch_events.push_back(WatchEvent::Events { watch, next, payload });
             }
             ClientOutput::WatchEnded { watch, why } => self.watch_events.push_back(WatchEvent::Ended { watch, why }),
             ClientOutput::Note(ClientNote::Retried { operation, attempt }) => {
-                self.retried.insert(operation, attempt);
+                self.attempt_counts.insert(operation, attempt);
             }
             ClientOutput::Note(ClientNote::OtherCluster { endpoint, cluster }) => {
                 let address = self.lanes[lane].addresses[endpoint.0].clone();
@@ -488,7 +489,7 @@ impl Driver {
                 tracing::debug!(lane, ?note);
             }
             ClientOutput::Note(note) => tracing::trace!(lane, ?note),
-            ClientOutput::Closed => self.lanes[lane].closed = true,
+            ClientOutput::Closed => self.lanes[lane].is_closed = true,
         }
     }
 
@@ -499,13 +500,13 @@ impl Driver {
         }
         match Address::from(self.lanes[lane].addresses[endpoint.0].as_str()) {
             Address::Fixed(address) => self.open_connection(lane, endpoint, vec![address]),
-            Address::Named(name) => self.names.start((lane, endpoint), &name),
+            Address::Named(name) => self.resolver.start((lane, endpoint), &name),
         }
     }
 
     /// Attaches the lanes that were waiting for a name lookup that has now finished.
     fn attach_resolved(&mut self) {
-        while let Some((name, waiting, mut found)) = self.names.next_result() {
+        while let Some((name, waiting, mut found)) = self.resolver.next_result() {
             if let Ok(addresses) = &mut found {
                 // An unresponsive address uses up a whole attempt. Starting at a random address avoids always waiting
                 // for the same one.
@@ -527,33 +528,33 @@ impl Driver {
     fn try_join(&mut self, lane: usize, endpoint: EndpointId) -> bool {
         let (group, address) = (lane % self.connections_max, &self.lanes[lane].addresses[endpoint.0]);
         let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
-        let Some((number, connection)) = self.connections.iter_mut().find(fits) else { return false };
+        let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
         connection.lanes.insert(lane, endpoint);
-        if connection.established {
+        if connection.is_established {
             self.inputs.push(lane, ClientInput::Connected { endpoint });
         }
-        self.lanes[lane].attached[endpoint.0] = Some(number);
+        self.lanes[lane].connection_keys[endpoint.0] = Some(key);
         true
     }
 
     fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
-        let (mut others, number) = (addresses.into_iter(), self.connections.next_key());
-        let stream = match self.connect(number, &mut others) {
+        let (mut others, key) = (addresses.into_iter(), self.connections.next_key());
+        let stream = match self.connect(key, &mut others) {
             Ok(stream) => stream,
             Err(error) => return self.fail_to_attach(lane, endpoint, &error),
         };
-        let Lane { addresses, attached, .. } = &mut self.lanes[lane];
-        attached[endpoint.0] = Some(number);
+        let Lane { addresses, connection_keys, .. } = &mut self.lanes[lane];
+        connection_keys[endpoint.0] = Some(key);
         let (address, group) = (addresses[endpoint.0].clone(), lane % self.connections_max);
         self.connections.insert(SharedConnection::new(stream, address, others, group, (lane, endpoint)));
     }
 
     /// Starts a non-blocking connect to the first address for which that does not fail at once.
-    fn connect(&self, number: u64, candidates: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
+    fn connect(&self, key: u64, candidates: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
         let begin = |address| {
             let mut stream = Stream::new(TcpStream::connect(address)?);
             let interest = Interest::READABLE | Interest::WRITABLE;
-            self.poll.registry().register(stream.socket(), Token(number as usize), interest)?;
+            self.poll.registry().register(stream.socket(), Token(key as usize), interest)?;
             Ok(stream)
         };
         let mut error = io::ErrorKind::NotFound.into();
@@ -572,40 +573,41 @@ impl Driver {
     }
 
     fn detach(&mut self, lane: usize, endpoint: EndpointId) {
-        let Some(number) = self.lanes[lane].attached[endpoint.0].take() else {
-            return self.names.cancel(&(lane, endpoint));
+        let Some(key) = self.lanes[lane].connection_keys[endpoint.0].take() else {
+            return self.resolver.cancel(&(lane, endpoint));
         };
-        let Some(connection) = self.connections.get_mut(number) else { return };
+        let Some(connection) = self.connections.get_mut(key) else { return };
         connection.lanes.remove(&lane);
-        connection.left.insert(lane);
+        connection.detached_lanes.insert(lane);
         if connection.lanes.is_empty() {
-            self.connections.remove(number);
+            self.connections.remove(key);
         }
     }
 
     /// Finishes connecting if necessary, and reads from one connection. `slot` is the connection's position in the last
     /// io_uring batch.
-    fn poll_connection(&mut self, number: u64, slot: usize) {
-        let Some(connection) = self.connections.get_mut(number) else { return };
-        connection.ready = false;
-        if !connection.established {
-            match connection.stream.establish() {
+    fn poll_connection(&mut self, key: u64, slot: usize) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        connection.is_ready = false;
+        if !connection.is_established {
+            match connection.stream.finish_connect() {
                 Ok(true) => {
                     let pipe = connection.stream.pipe();
-                    if let Err(error) = pipe.keep_alive(KEEPALIVE_AFTER).and_then(|()| pipe.set_timeout(TCP_TIMEOUT)) {
-                        return self.try_next_address(number, error);
+                    if let Err(error) = pipe.keep_alive(TCP_KEEPALIVE_IDLE).and_then(|()| pipe.set_timeout(TCP_TIMEOUT))
+                    {
+                        return self.try_next_address(key, error);
                     }
-                    connection.established = true;
+                    connection.is_established = true;
                     self.connection_errors.remove(&connection.address);
                     for (lane, endpoint) in &connection.lanes {
                         self.inputs.push(*lane, ClientInput::Connected { endpoint: *endpoint });
                     }
                 }
                 Ok(false) => return,
-                Err(error) => return self.try_next_address(number, error),
+                Err(error) => return self.try_next_address(key, error),
             }
         }
-        let SharedConnection { stream, lanes, ready, reported, .. } = connection;
+        let SharedConnection { stream, lanes, is_ready, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
             if response.is_announcement() {
@@ -614,61 +616,61 @@ impl Driver {
                 }
                 return;
             }
-            let lane = routes.claim(&mut response);
+            let lane = routes.route_response(&mut response);
             if let Some((lane, endpoint)) = lane.and_then(|lane| Some((lane, *lanes.get(&lane)?))) {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
         // A lane's answer may be queued behind those of other lanes, so tell all lanes that data is arriving.
         let now = self.clock.now();
-        if was_readable && now.since(*reported) >= PROGRESS_INTERVAL {
-            *reported = now;
+        if was_readable && now.since(*last_notified_at) >= PROGRESS_INTERVAL {
+            *last_notified_at = now;
             lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
         }
         match read {
             Ok(()) if stream.is_readable() => {
-                *ready = true;
-                self.ready.push(number);
+                *is_ready = true;
+                self.ready_connections.push(key);
             }
             Ok(()) => {}
-            Err(cause) => self.on_disconnect(number, &cause),
+            Err(cause) => self.on_disconnect(key, &cause),
         }
     }
 
     /// After a failed attempt, connects to the next address that the host name resolved to.
-    fn try_next_address(&mut self, number: u64, error: io::Error) {
-        let Some(connection) = self.connections.get_mut(number) else { return };
-        let mut others = std::mem::take(&mut connection.others);
-        match self.connect(number, &mut others) {
+    fn try_next_address(&mut self, key: u64, error: io::Error) {
+        let Some(connection) = self.connections.get_mut(key) else { return };
+        let mut others = std::mem::take(&mut connection.untried_addresses);
+        match self.connect(key, &mut others) {
             Ok(stream) => {
-                let connection = self.connections.get_mut(number).expect("it is there");
-                (connection.stream, connection.others) = (stream, others);
+                let connection = self.connections.get_mut(key).expect("the connection was just looked up");
+                (connection.stream, connection.untried_addresses) = (stream, others);
             }
-            Err(_) => self.on_disconnect(number, &StreamError::Pipe(PipeError::Io(error))),
+            Err(_) => self.on_disconnect(key, &StreamError::Pipe(PipeError::Io(error))),
         }
     }
 
     fn flush(&mut self) {
-        let mut unsent = std::mem::take(&mut self.unsent);
+        let mut unsent = std::mem::take(&mut self.connections_to_flush);
         for batch in unsent.chunks(BATCH_MAX) {
-            self.io_batch.send(batch.iter().map(|number| self.connections.get(*number)?.stream.pipe().piece()));
-            for (slot, number) in batch.iter().enumerate() {
-                let Some(connection) = self.connections.get_mut(*number) else { continue };
-                connection.unsent = false;
+            self.io_batch.send(batch.iter().map(|key| self.connections.get(*key)?.stream.pipe().batch_write_data()));
+            for (slot, key) in batch.iter().enumerate() {
+                let Some(connection) = self.connections.get_mut(*key) else { continue };
+                connection.has_unsent = false;
                 if let Err(cause) = connection.stream.flush(self.io_batch.sent(slot)) {
-                    self.on_disconnect(*number, &cause);
+                    self.on_disconnect(*key, &cause);
                 }
             }
         }
         unsent.clear();
-        self.unsent = unsent;
+        self.connections_to_flush = unsent;
     }
 
-    fn on_disconnect(&mut self, number: u64, lost: &StreamError) {
-        let Some(connection) = self.connections.remove(number) else { return };
+    fn on_disconnect(&mut self, key: u64, lost: &StreamError) {
+        let Some(connection) = self.connections.remove(key) else { return };
         tracing::debug!(address = connection.address, %lost, "disconnected");
         for (lane, endpoint) in connection.lanes {
-            self.lanes[lane].attached[endpoint.0] = None;
+            self.lanes[lane].connection_keys[endpoint.0] = None;
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
         let error = match lost {
@@ -684,7 +686,7 @@ impl Lane {
         tracing::debug!(%endpoint, address, "learned the address of a member");
         if endpoint.0 == self.addresses.len() {
             self.addresses.push(address);
-            self.attached.push(None);
+            self.connection_keys.push(None);
         } else {
             self.addresses[endpoint.0] = address;
         }

@@ -14,19 +14,19 @@ pub(super) struct SharedConnection {
     pub(super) stream: Stream<ClientResponse>,
     pub(super) address: String,
     /// The resolved addresses of the host that have not been tried yet.
-    pub(super) others: vec::IntoIter<SocketAddr>,
+    pub(super) untried_addresses: vec::IntoIter<SocketAddr>,
     group: usize,
-    pub(super) established: bool,
+    pub(super) is_established: bool,
     /// Whether the connection is listed in `Driver::ready`.
-    pub(super) ready: bool,
+    pub(super) is_ready: bool,
     /// Whether the connection is listed in `Driver::unsent`.
-    pub(super) unsent: bool,
+    pub(super) has_unsent: bool,
     /// When the lanes were last notified that data is arriving.
-    pub(super) reported: Time,
+    pub(super) last_notified_at: Time,
     /// The attached lanes, each with its endpoint for this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
     /// Lanes that have detached from this connection and must not be attached again.
-    pub(super) left: BTreeSet<usize>,
+    pub(super) detached_lanes: BTreeSet<usize>,
 }
 
 impl SharedConnection {
@@ -34,33 +34,36 @@ impl SharedConnection {
     pub(super) fn new(
         stream: Stream<ClientResponse>,
         address: String,
-        others: vec::IntoIter<SocketAddr>,
+        untried_addresses: vec::IntoIter<SocketAddr>,
         group: usize,
         lane: (usize, EndpointId),
     ) -> Self {
-        let (lanes, left) = (BTreeMap::from([lane]), BTreeSet::new());
+        let (lanes, detached_lanes) = (BTreeMap::from([lane]), BTreeSet::new());
         Self {
             stream,
             address,
-            others,
+            untried_addresses,
             group,
-            established: false,
-            ready: false,
-            unsent: false,
-            reported: Time::ZERO,
+            is_established: false,
+            is_ready: false,
+            has_unsent: false,
+            last_notified_at: Time::ZERO,
             lanes,
-            left,
+            detached_lanes,
         }
     }
 
     /// The socket for a batched read, if data may be available. Returns `None` until the connection is established:
     /// reading would consume the error of a failed attempt, which is reported only once.
-    pub(super) fn source(&self) -> Option<BorrowedFd<'_>> {
-        if self.established { self.stream.pipe().source() } else { None }
+    pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
+        if self.is_established { self.stream.pipe().batch_read_socket() } else { None }
     }
 
     /// Whether `lane` may be attached, given its group and the address it wants to connect to.
     pub(super) fn accepts_lane(&self, lane: usize, group: usize, address: &str) -> bool {
-        self.group == group && self.address == address && !self.left.contains(&lane) && !self.lanes.contains_key(&lane)
+        self.group == group
+            && self.address == address
+            && !self.detached_lanes.contains(&lane)
+            && !self.lanes.contains_key(&lane)
     }
 }

@@ -62,7 +62,7 @@ struct Queue {
     /// The thread takes all pending commands in each iteration.
     commands: Vec<Command>,
     /// The deadline for closing. Once it is set, no new work is accepted, and the thread ends by this time.
-    close_by: Option<Time>,
+    close_deadline: Option<Time>,
     /// The thread was woken and has not looked at the queue yet.
     is_notified: bool,
     has_stopped: bool,
@@ -79,7 +79,7 @@ struct Call {
 
 enum Command {
     Watch { id: TaskId, payload: Bytes, from: Revision, events: Publisher<VecDeque<WatchEvent>> },
-    Consumed { id: TaskId, bytes: usize },
+    ReturnCredit { id: TaskId, bytes: usize },
     Unwatch { id: TaskId },
     StartRecipe { id: TaskId, recipe: Box<dyn Recipe + Send>, on_report: OnReport },
     RecipeInput { id: TaskId, input: RecipeInput },
@@ -112,16 +112,16 @@ impl Worker {
         monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Starts a watch. At most [`ClientOptions::watch_credit`] bytes of events are buffered until [`Worker::consumed`]
-    /// returns the credit.
+    /// Starts a watch. At most [`ClientOptions::watch_credit`] bytes of events are buffered until
+    /// [`Worker::return_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), StoreError> {
         let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
         self.start_task(|queue| queue.commands.push(Command::Watch { id, payload, from, events }))?;
         Ok((id, monitor))
     }
 
-    pub fn consumed(&self, id: TaskId, bytes: usize) {
-        self.send(Command::Consumed { id, bytes });
+    pub fn return_credit(&self, id: TaskId, bytes: usize) {
+        self.send(Command::ReturnCredit { id, bytes });
     }
 
     pub fn unwatch(&self, id: TaskId) {
@@ -145,6 +145,7 @@ impl Worker {
         self.send(Command::RecipeInput { id, input });
     }
 
+    /// See [`Driver::seems_replaced`], as of the last iteration of the thread.
     pub fn seems_replaced(&self) -> bool {
         self.shared.seems_replaced.load(Ordering::Relaxed)
     }
@@ -158,7 +159,7 @@ impl Worker {
     fn start_closing(&self, timeout: Span) {
         let deadline = Clock::default().now() + timeout;
         let mut queue = self.shared.queue();
-        queue.close_by.get_or_insert(deadline);
+        queue.close_deadline.get_or_insert(deadline);
         self.notify(queue);
     }
 
@@ -168,7 +169,7 @@ impl Worker {
 
     fn start_task(&self, push: impl FnOnce(&mut Queue)) -> Result<(), StoreError> {
         let mut queue = self.shared.queue();
-        if queue.close_by.is_some() || queue.has_stopped {
+        if queue.close_deadline.is_some() || queue.has_stopped {
             return Err(StoreError::CLOSED);
         }
         push(&mut queue);

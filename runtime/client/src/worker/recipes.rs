@@ -59,19 +59,19 @@ impl Recipes {
     }
 
     /// Passes the outcome of an operation to the recipe that submitted it, if any.
-    pub fn completed(&mut self, operation: OperationId, outcome: Outcome) {
+    pub fn handle_outcome(&mut self, operation: OperationId, outcome: Outcome) {
         if let Some((id, request)) = self.requests.remove(&operation) {
             self.input(id, RecipeInput::Outcome { request, outcome });
         }
     }
 
     /// Passes a watch event to the recipe that owns the watch, if any.
-    pub fn watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
+    pub fn handle_watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
         let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = event;
         let Some((id, recipe_watch)) = self.watches.get(&watch).copied() else { return };
         match event {
             WatchEvent::Events { payload, .. } => {
-                driver.consumed(watch, payload.len());
+                driver.add_watch_credit(watch, payload.len());
                 self.input(id, RecipeInput::Events { watch: recipe_watch, payload });
             }
             WatchEvent::Ended { .. } => {

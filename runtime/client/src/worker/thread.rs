@@ -41,18 +41,18 @@ impl EventLoop {
 
     fn run_until_closed(&mut self) -> io::Result<()> {
         loop {
-            let (close_by, queue_deadline) = self.take_queue();
-            if close_by.is_some() {
+            let (close_deadline, queue_deadline) = self.drain_queue();
+            if close_deadline.is_some() {
                 self.recipes.release_all();
             }
             self.recipes.advance(&mut self.driver);
             let is_idle = self.calls.is_empty() && self.recipes.are_finished();
-            if let Some(deadline) = close_by.filter(|deadline| is_idle || *deadline <= self.driver.now()) {
+            if let Some(deadline) = close_deadline.filter(|deadline| is_idle || *deadline <= self.driver.now()) {
                 self.driver.close(deadline)?;
                 self.deliver();
                 return Ok(());
             }
-            self.driver.turn([close_by, queue_deadline, self.recipes.deadline()].into_iter().flatten().min())?;
+            self.driver.turn([close_deadline, queue_deadline, self.recipes.deadline()].into_iter().flatten().min())?;
             self.shared.seems_replaced.store(self.driver.seems_replaced(), Ordering::Relaxed);
             self.deliver();
         }
@@ -60,7 +60,7 @@ impl EventLoop {
 
     /// Takes all commands, and as many calls as the driver has room for. Returns the deadline for closing, and the
     /// deadline of the next queued call.
-    fn take_queue(&mut self) -> (Option<Time>, Option<Time>) {
+    fn drain_queue(&mut self) -> (Option<Time>, Option<Time>) {
         let now = self.driver.now();
         let mut queue = self.shared.queue();
         queue.is_notified = false;
@@ -71,7 +71,7 @@ impl EventLoop {
             let Call { execution_mode, payload, deadline, result } = first.remove();
             self.calls.insert(self.driver.submit(execution_mode, payload, deadline), result);
         }
-        let deadlines = (queue.close_by, queue.calls.keys().next().map(|(deadline, _)| *deadline));
+        let deadlines = (queue.close_deadline, queue.calls.keys().next().map(|(deadline, _)| *deadline));
         let commands = std::mem::take(&mut queue.commands);
         drop(queue);
         commands.into_iter().for_each(|command| self.execute(command));
@@ -85,9 +85,9 @@ impl EventLoop {
                 self.watch_ids.insert(id, watch);
                 self.watches.insert(watch, events);
             }
-            Command::Consumed { id, bytes } => {
+            Command::ReturnCredit { id, bytes } => {
                 if let Some(watch) = self.watch_ids.get(&id) {
-                    self.driver.consumed(*watch, bytes);
+                    self.driver.add_watch_credit(*watch, bytes);
                 }
             }
             Command::Unwatch { id } => {
@@ -105,7 +105,7 @@ impl EventLoop {
         for Completion { operation, outcome, .. } in self.driver.completions().collect::<Vec<_>>() {
             match self.calls.remove(&operation) {
                 Some(call) => call.update(|result| *result = Some(self.with_connection_errors(outcome))),
-                None => self.recipes.completed(operation, outcome),
+                None => self.recipes.handle_outcome(operation, outcome),
             }
         }
         while let Some(event) = self.driver.next_watch_event() {
@@ -114,7 +114,7 @@ impl EventLoop {
                 // Progress reports use no credit, so they would pile up in a watch that nobody reads.
                 Some(_) if matches!(&event, WatchEvent::Events { payload, .. } if payload.is_empty()) => {}
                 Some(watch) => watch.update(|events| events.push_back(event)),
-                None => self.recipes.watch_event(&mut self.driver, event),
+                None => self.recipes.handle_watch_event(&mut self.driver, event),
             }
         }
     }

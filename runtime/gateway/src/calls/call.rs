@@ -30,8 +30,8 @@ impl Call {
     }
 
     /// Reads the status of this member, as of the current turn of the gateway.
-    pub fn member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
-        read(self.shared.borrow().member.as_ref().expect("no call starts before the member has"))
+    pub fn with_member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+        read(self.shared.borrow().member.as_ref().expect("calls start only after the member has started"))
     }
 
     /// The scheme of the members' URLs: `http` or `https`.
@@ -46,7 +46,7 @@ impl Call {
 
     /// The header of a reply. `revision` is the current revision.
     pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
-        self.member(|member| {
+        self.with_member(|member| {
             Some(ResponseHeader {
                 cluster_id: member.cluster_id(),
                 member_id: member_id(member.status.node),
@@ -58,7 +58,7 @@ impl Call {
 
     /// The header of a reply, with the revision that this member has applied.
     pub fn local_header(&self) -> Option<ResponseHeader> {
-        self.header(self.member(|member| member.status.revision))
+        self.header(self.with_member(|member| member.status.revision))
     }
 
     // ---- Receiving.
@@ -115,8 +115,8 @@ impl Call {
     }
 
     /// Number of messages that have arrived so far.
-    pub fn received(&self) -> u64 {
-        self.inbox.borrow().received
+    pub fn received_count(&self) -> u64 {
+        self.inbox.borrow().received_count
     }
 
     // ---- Sending.
@@ -124,7 +124,7 @@ impl Call {
     /// Sends a message, ignoring backpressure. A streaming call uses [`Call::send`].
     pub fn reply(&self, message: &impl Message) {
         let bytes = Bytes::from(message.encode_to_vec());
-        self.inbox.borrow_mut().unread += bytes.len();
+        self.inbox.borrow_mut().unread_bytes += bytes.len();
         self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, bytes));
     }
 
@@ -132,9 +132,9 @@ impl Call {
     pub async fn send(&self, message: &impl Message) {
         if self.inbox.borrow().has_backpressure() {
             let length = message.encoded_len();
-            self.hold(length);
+            self.charge_memory(length);
             self.wait_for_capacity().await;
-            self.release(length);
+            self.release_memory(length);
         }
         self.reply(message);
     }
@@ -150,18 +150,18 @@ impl Call {
     }
 
     /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.
-    pub fn collect(&self, bytes: usize) -> Result<(), Error> {
-        self.hold(bytes);
+    pub fn charge_reply(&self, bytes: usize) -> Result<(), Error> {
+        self.charge_memory(bytes);
         let limit = self.reply_max();
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Charges `bytes`, buffered for a later message, to this call's memory until [`Call::release`].
-    pub fn hold(&self, bytes: usize) {
+    /// Charges `bytes`, buffered for a later message, to this call's memory until [`Call::release_memory`].
+    pub fn charge_memory(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }
 
-    pub fn release(&self, bytes: usize) {
+    pub fn release_memory(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.remove(bytes);
     }
 }

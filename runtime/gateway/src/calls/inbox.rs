@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes counted for each event besides its payload.
 const EVENT_OVERHEAD: usize = 64;
 /// A stream waits for its client while more than this many bytes of replies are unread.
-const UNREAD_MAX: usize = 1 << 20;
+const UNREAD_BYTES_MAX: usize = 1 << 20;
 
 /// An input for a call.
 #[derive(Debug)]
@@ -92,9 +92,9 @@ pub(super) struct Inbox {
     /// Bytes of the messages among `events`.
     message_bytes: usize,
     /// Number of messages that have arrived.
-    pub received: u64,
+    pub received_count: u64,
     /// Bytes of replies that the transport has not taken yet.
-    pub unread: usize,
+    pub unread_bytes: usize,
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
     pub watches: BTreeSet<RequestId>,
@@ -110,7 +110,7 @@ impl Inbox {
         self.memory.add(event.size());
         if let CallEvent::Message(_) = event {
             self.message_bytes += event.size();
-            self.received += 1;
+            self.received_count += 1;
         }
         self.events.push_back(event);
     }
@@ -139,6 +139,6 @@ impl Inbox {
 
     /// Whether the call must wait until its client has read replies.
     pub fn has_backpressure(&self) -> bool {
-        self.unread > UNREAD_MAX
+        self.unread_bytes > UNREAD_BYTES_MAX
     }
 }

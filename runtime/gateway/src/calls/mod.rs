@@ -20,7 +20,7 @@ pub(crate) use state::CallOutput;
 use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
-    sessions::{DIRECT, StoreRequest},
+    sessions::{DIRECT_CONNECTION, StoreRequest},
     status::MemberStatus,
     version::Version,
 };
@@ -29,7 +29,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Span, Time,
     message::{ClientResponse, RequestKey},
 };
-use state::{LEADER_CHECK_INTERVAL, Owner, Shared};
+use state::{LEADER_CHECK_INTERVAL, Recipient, Shared};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
@@ -58,7 +58,7 @@ pub(crate) struct Calls {
     /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
     /// Number of calls that require a leader.
-    needing_leader: usize,
+    leader_required_count: usize,
     leaderless_since: Option<Time>,
 }
 
@@ -70,7 +70,7 @@ impl Calls {
             ready: VecDeque::new(),
             last_call: CallId::default(),
             memory: Rc::default(),
-            needing_leader: 0,
+            leader_required_count: 0,
             leaderless_since: None,
         }
     }
@@ -84,7 +84,7 @@ impl Calls {
     }
 
     /// Number of open watches.
-    pub fn watches(&self) -> usize {
+    pub fn watch_count(&self) -> usize {
         self.tasks.values().map(|task| task.inbox.borrow().watches.len()).sum()
     }
 
@@ -105,7 +105,7 @@ impl Calls {
     }
 
     /// Whether the member has started.
-    pub fn has_member(&self) -> bool {
+    pub fn has_member_started(&self) -> bool {
         self.shared.borrow().member.is_some()
     }
 
@@ -138,7 +138,7 @@ impl Calls {
 
     pub fn deadline(&self) -> Option<Time> {
         let shared = self.shared.borrow();
-        let leader_check = (self.needing_leader > 0).then_some(shared.now + LEADER_CHECK_INTERVAL);
+        let leader_check = (self.leader_required_count > 0).then_some(shared.now + LEADER_CHECK_INTERVAL);
         [shared.timers.first().map(|(time, _)| *time), leader_check, shared.sessions.deadline()]
             .into_iter()
             .flatten()
@@ -175,7 +175,7 @@ impl Calls {
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(Inbox::new(self.memory.clone()))));
         let future = serve(Call { id, caller, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader });
-        self.needing_leader += usize::from(needs_leader);
+        self.leader_required_count += usize::from(needs_leader);
         self.ready.push_back(id);
         id
     }
@@ -190,11 +190,11 @@ impl Calls {
     }
 
     /// The transport has consumed `bytes` of replies, which may end the backpressure.
-    pub fn taken(&mut self, call: CallId, bytes: usize) {
+    pub fn replies_consumed(&mut self, call: CallId, bytes: usize) {
         let Some(task) = self.tasks.get(&call) else { return };
         let mut inbox = task.inbox.borrow_mut();
         let had_backpressure = inbox.has_backpressure();
-        inbox.unread = inbox.unread.saturating_sub(bytes);
+        inbox.unread_bytes = inbox.unread_bytes.saturating_sub(bytes);
         if had_backpressure && !inbox.has_backpressure() {
             self.ready.push_back(call);
         }
@@ -203,7 +203,7 @@ impl Calls {
     /// Cancels a call on behalf of its client.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.remove(&call) else { return };
-        self.needing_leader -= usize::from(task.needs_leader);
+        self.leader_required_count -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         // Dropping the future may submit requests, so the state must not be borrowed.
         drop(task);
@@ -227,7 +227,7 @@ impl Calls {
     /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
     pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
         let mut shared = self.shared.borrow_mut();
-        let id = shared.new_request(Owner::Driver(id));
+        let id = shared.new_request(Recipient::Driver(id));
         shared.sessions.submit(now, id, request);
     }
 
@@ -236,16 +236,16 @@ impl Calls {
     }
 
     pub fn node_closed(&mut self, now: Time, connection: ConnectionId) {
-        self.shared.borrow_mut().sessions.closed(now, connection);
+        self.shared.borrow_mut().sessions.handle_close(now, connection);
     }
 
     pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
-        if connection != DIRECT {
+        if connection != DIRECT_CONNECTION {
             return self.shared.borrow_mut().sessions.receive(now, connection, response);
         }
         let RequestKey::Tag(tag) = response.key() else { return };
         let request = RequestId(tag);
-        let Some(Owner::Call(call)) = self.shared.borrow().owners.get(&request).copied() else { return };
+        let Some(Recipient::Call(call)) = self.shared.borrow().recipients.get(&request).copied() else { return };
         let remove_watch =
             || self.tasks.get(&call).is_some_and(|task| task.inbox.borrow_mut().watches.remove(&request));
         match response {
@@ -253,7 +253,7 @@ impl Calls {
                 self.deliver(call, CallEvent::WatchEvents { watch: request, next, payload });
             }
             ClientResponse::Refused { refusal, .. } if remove_watch() => {
-                self.shared.borrow_mut().owners.remove(&request);
+                self.shared.borrow_mut().recipients.remove(&request);
                 self.deliver(call, CallEvent::WatchRefused { watch: request, refusal });
             }
             ClientResponse::Progress { .. } => {}
@@ -268,11 +268,11 @@ impl Calls {
 
     fn complete(&mut self, request: RequestId, completion: Completion) {
         let mut shared = self.shared.borrow_mut();
-        match (shared.owners.remove(&request), completion) {
-            (Some(Owner::Driver(id)), Completion::Store(outcome)) => {
+        match (shared.recipients.remove(&request), completion) {
+            (Some(Recipient::Driver(id)), Completion::Store(outcome)) => {
                 shared.outputs.push(CallOutput::Executed(id, outcome));
             }
-            (Some(Owner::Call(call)), completion) => {
+            (Some(Recipient::Call(call)), completion) => {
                 if let Some(task) = self.tasks.get(&call) {
                     task.inbox.borrow_mut().completions.push((request, completion));
                     self.ready.push_back(call);

@@ -3,7 +3,7 @@
 use super::{
     call::Call,
     inbox::Completion,
-    state::{CallOutput, LEADER_CHECK_INTERVAL, Owner, Shared},
+    state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, Shared},
 };
 use crate::{
     error::{self, Error},
@@ -50,7 +50,7 @@ impl Call {
     ) -> Result<(Revision, Bytes), Error> {
         let (mut execution, mut check_at) = (pin!(self.execute(execution_mode, payload.clone())), Time::ZERO);
         let executed = poll_fn(|context| {
-            if self.member(|member| member.status.leader.is_none()) {
+            if self.with_member(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
             }
             while self.is_due(check_at) {
@@ -82,10 +82,10 @@ impl Call {
         payload: Bytes,
         is_urgent: bool,
     ) -> Result<Outcome, Error> {
-        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.member(MemberStatus::is_learner) {
-            return Err(error::AT_LEARNER);
+        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
+            return Err(error::NOT_SUPPORTED_FOR_LEARNER);
         }
-        let request = self.begin(|shared, id| {
+        let request = self.start_request(|shared, id| {
             let deadline = shared.now + REQUEST_TIMEOUT;
             shared.sessions.submit(
                 shared.now,
@@ -95,13 +95,13 @@ impl Call {
         });
         match self.completion(request).await {
             Completion::Store(outcome) => Ok(outcome),
-            _ => Err(error::UNEXPECTED),
+            _ => Err(error::UNEXPECTED_REPLY),
         }
     }
 
     /// Executes a write without waiting for its outcome. It is executed even if this call ends.
     pub fn execute_detached(&self, payload: Bytes, deadline: Time) {
-        self.begin(|shared, id| {
+        self.start_request(|shared, id| {
             shared.sessions.submit(
                 shared.now,
                 id,
@@ -120,24 +120,24 @@ impl Call {
     /// tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         match self
-            .completion(self.begin(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))
+            .completion(self.start_request(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))
             .await
         {
             Completion::Node(response) => Ok(response),
-            _ => Err(error::UNEXPECTED),
+            _ => Err(error::UNEXPECTED_REPLY),
         }
     }
 
     /// Whether the driver answers `/readyz` with success.
     pub async fn is_ready(&self) -> bool {
-        let request = self.begin(|shared, id| shared.outputs.push(CallOutput::CheckReadiness(id)));
+        let request = self.start_request(|shared, id| shared.outputs.push(CallOutput::CheckReadiness(id)));
         matches!(self.completion(request).await, Completion::Readiness(true))
     }
 
     /// Opens a watch at this member. [`Call::next_event`] returns its events. The member pauses after `credit` bytes,
     /// until [`Call::add_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
-        let watch = self.begin(|shared, id| {
+        let watch = self.start_request(|shared, id| {
             shared
                 .sessions
                 .send(ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone()));
@@ -158,9 +158,9 @@ impl Call {
     }
 
     /// Sends a request, and routes its responses to this call.
-    fn begin(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
+    fn start_request(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
         let shared = &mut *self.shared.borrow_mut();
-        let id = shared.new_request(Owner::Call(self.id));
+        let id = shared.new_request(Recipient::Call(self.id));
         send(shared, id);
         id
     }

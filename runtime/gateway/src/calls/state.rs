@@ -30,7 +30,7 @@ pub(crate) enum CallOutput {
 
 /// The recipient of the responses to a request or watch.
 #[derive(Clone, Copy)]
-pub(super) enum Owner {
+pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
 }
@@ -46,7 +46,7 @@ pub(super) struct Shared {
     pub reply_max: usize,
     pub sessions: Sessions,
     pub last_request: RequestId,
-    pub owners: BTreeMap<RequestId, Owner>,
+    pub recipients: BTreeMap<RequestId, Recipient>,
     pub timers: BTreeSet<(Time, CallId)>,
     pub outputs: Vec<CallOutput>,
 }
@@ -61,20 +61,20 @@ impl Shared {
             reply_max,
             sessions: Sessions::new(seed),
             last_request: RequestId::default(),
-            owners: BTreeMap::new(),
+            recipients: BTreeMap::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
         }
     }
 
-    pub fn new_request(&mut self, owner: Owner) -> RequestId {
+    pub fn new_request(&mut self, owner: Recipient) -> RequestId {
         self.last_request.0 += 1;
-        self.owners.insert(self.last_request, owner);
+        self.recipients.insert(self.last_request, owner);
         self.last_request
     }
 
     pub fn unwatch(&mut self, watch: RequestId) {
-        self.owners.remove(&watch);
+        self.recipients.remove(&watch);
         self.sessions.send(ClientRequest::new(watch.0, Body::Unwatch));
     }
 }

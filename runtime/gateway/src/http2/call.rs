@@ -3,7 +3,7 @@
 use super::send_part;
 use crate::{
     error::{self, Code, Error},
-    grpc::{self, PREFIX},
+    grpc::{self, PREFIX_LENGTH},
     shared_replies::SharedReplies,
     transport::{Event, MESSAGE_MAX},
 };
@@ -15,7 +15,7 @@ use std::{
     task::{Context, Poll},
 };
 
-const GRPC: &str = "application/grpc";
+const GRPC_CONTENT_TYPE: &str = "application/grpc";
 /// Messages up to this size are sent together with their prefix.
 const COALESCE_MAX: usize = 4 << 10;
 /// Setting up the decompression of a message takes about as long as producing this many bytes.
@@ -24,7 +24,10 @@ const GZIP_SETUP_COST: usize = 16 << 10;
 /// Whether a request is a gRPC call. Other HTTP clients would mistake the status 200 of a failed gRPC call for
 /// success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
-    let suffix = request.headers().get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(GRPC.as_bytes()));
+    let suffix = request
+        .headers()
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().strip_prefix(GRPC_CONTENT_TYPE.as_bytes()));
     request.method() == Method::POST && matches!(suffix, Some([] | [b'+' | b';', ..]))
 }
 
@@ -34,13 +37,13 @@ pub(super) struct Stream {
     /// An incomplete message, or a compressed message and all bytes after it.
     buffer: BytesMut,
     /// The client's messages may be compressed with gzip.
-    has_gzip: bool,
-    has_message: bool,
-    respond: SendResponse<Bytes>,
+    uses_gzip: bool,
+    has_received_message: bool,
+    responder: SendResponse<Bytes>,
     /// `None` until the first message of the reply.
     reply: Option<SendStream<Bytes>>,
     /// Parts of messages that `h2` has not taken yet.
-    unsent: VecDeque<Bytes>,
+    unsent_parts: VecDeque<Bytes>,
     /// The result of the call, which is sent after its messages.
     pub end: Option<Result<(), Error>>,
 }
@@ -49,15 +52,15 @@ impl Stream {
     pub fn open(
         stream: u32,
         request: Request<RecvStream>,
-        respond: SendResponse<Bytes>,
+        responder: SendResponse<Bytes>,
         events: &mut Vec<Event>,
     ) -> Self {
         let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
         let encoding = request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity");
-        let has_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
-        let end = encoding.filter(|_| !has_gzip).map(|encoding| {
+        let uses_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
+        let end = encoding.filter(|_| !uses_gzip).map(|encoding| {
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
-            Err(Error::with(Code::Unimplemented, text))
+            Err(Error::with_text(Code::Unimplemented, text))
         });
         if end.is_none() {
             let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
@@ -66,11 +69,11 @@ impl Stream {
         Self {
             body: end.is_none().then(|| request.into_body()),
             buffer: BytesMut::new(),
-            has_gzip,
-            has_message: false,
-            respond,
+            uses_gzip,
+            has_received_message: false,
+            responder,
             reply: None,
-            unsent: VecDeque::new(),
+            unsent_parts: VecDeque::new(),
             end,
         }
     }
@@ -119,10 +122,10 @@ impl Stream {
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
         let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());
-        let result = grpc::gunzip(&compressed[PREFIX..], MESSAGE_MAX, &mut plain);
+        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], MESSAGE_MAX, &mut plain);
         let work = GZIP_SETUP_COST + length + plain.len();
         let result = result.and_then(|()| {
-            self.has_message = true;
+            self.has_received_message = true;
             events.push(Event::Message { stream, message: plain.into() });
             self.extract_buffered_messages(stream, events)
         });
@@ -138,7 +141,7 @@ impl Stream {
     fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
         self.buffer = BytesMut::new();
-        self.unsent.clear();
+        self.unsent_parts.clear();
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
     }
@@ -169,32 +172,32 @@ impl Stream {
 
     /// The length of the first message with its prefix, if it is complete and not compressed.
     fn uncompressed_message_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
-        if grpc::is_compressed(data) && !self.has_gzip {
-            return Err(error::COMPRESSED);
+        if grpc::is_compressed(data) && !self.uses_gzip {
+            return Err(error::UNEXPECTED_COMPRESSION);
         }
         Ok(message_length(data)?.filter(|length| *length <= data.len() && !grpc::is_compressed(data)))
     }
 
     fn deliver(&mut self, stream: u32, mut message: Bytes, events: &mut Vec<Event>) {
-        message.advance(PREFIX);
-        self.has_message = true;
+        message.advance(PREFIX_LENGTH);
+        self.has_received_message = true;
         events.push(Event::Message { stream, message });
     }
 
     /// Whether the call is blocked on its client, which must read a part of the reply or complete a message.
     pub fn waits_for_client(&self) -> bool {
-        let is_incomplete = !self.has_message || !self.buffer.is_empty();
-        !self.unsent.is_empty() || (self.body.is_some() && is_incomplete)
+        let is_incomplete = !self.has_received_message || !self.buffer.is_empty();
+        !self.unsent_parts.is_empty() || (self.body.is_some() && is_incomplete)
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.buffer.len() + self.unsent.iter().map(Bytes::len).sum::<usize>()
+        self.buffer.len() + self.unsent_parts.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
         match &mut self.reply {
             Some(reply) => reply.poll_reset(context).is_ready(),
-            None => self.respond.poll_reset(context).is_ready(),
+            None => self.responder.poll_reset(context).is_ready(),
         }
     }
 
@@ -202,37 +205,37 @@ impl Stream {
     pub fn queue(&mut self, message: Bytes, shared: &mut SharedReplies) {
         let prefix = grpc::prefix(&message);
         if message.len() <= COALESCE_MAX {
-            self.unsent.push_back(Bytes::from([&prefix, &message[..]].concat()));
+            self.unsent_parts.push_back(Bytes::from([&prefix, &message[..]].concat()));
         } else {
             let (header, body) = shared.split(message);
-            self.unsent.extend([Bytes::from([&prefix, &header[..]].concat()), body]);
+            self.unsent_parts.extend([Bytes::from([&prefix, &header[..]].concat()), body]);
         }
     }
 
     /// Passes as much of the reply to `h2` as flow control allows. Returns the number of bytes.
     pub fn send(&mut self) -> usize {
-        let mut taken = 0;
-        while let Some(part) = self.unsent.front_mut() {
+        let mut sent_bytes = 0;
+        while let Some(part) = self.unsent_parts.front_mut() {
             let reply = match &mut self.reply {
                 Some(reply) => reply,
-                reply => match self.respond.send_response(response_head(), false) {
+                reply => match self.responder.send_response(response_head(), false) {
                     Ok(stream) => reply.insert(stream),
                     // The client has cancelled the call. That is reported when messages are received.
                     Err(_) => return 0,
                 },
             };
-            taken += send_part(reply, part);
+            sent_bytes += send_part(reply, part);
             if !part.is_empty() {
                 break;
             }
-            self.unsent.pop_front();
+            self.unsent_parts.pop_front();
         }
-        taken
+        sent_bytes
     }
 
     /// Whether only the result remains to be sent.
     pub fn has_ended(&self) -> bool {
-        self.unsent.is_empty() && self.end.is_some()
+        self.unsent_parts.is_empty() && self.end.is_some()
     }
 
     /// Sends the status of the call. Errors are ignored: they mean that the client has reset the stream.
@@ -243,7 +246,8 @@ impl Stream {
             Ok(()) => _ = status.insert("grpc-status", HeaderValue::from_static("0")),
             Err(Error { code, text }) => {
                 status.insert("grpc-status", HeaderValue::from(code as u32));
-                let text = HeaderValue::try_from(grpc::percent_encoded(&text)).expect("it is printable ASCII");
+                let text = HeaderValue::try_from(grpc::percent_encoded(&text))
+                    .expect("percent-encoded text is printable ASCII");
                 status.insert("grpc-message", text);
             }
         }
@@ -253,7 +257,7 @@ impl Stream {
                 let mut response = response_head();
                 response.headers_mut().extend(status);
                 response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
-                let _ = self.respond.send_response(response, true);
+                let _ = self.responder.send_response(response, true);
             }
         }
     }
@@ -261,7 +265,7 @@ impl Stream {
 
 fn response_head() -> Response<()> {
     let mut response = Response::new(());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response
 }
 

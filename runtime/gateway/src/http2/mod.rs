@@ -17,11 +17,11 @@ mod plain;
 
 use crate::{
     authority,
-    browsers::Names,
+    browsers::AllowedHosts,
     error::Error,
     json,
     shared_replies::SharedReplies,
-    transport::{Closed, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
+    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::Bytes;
 use h2::{
@@ -39,9 +39,9 @@ use std::{
 
 /// Maximum number of concurrent streams on one connection. Clients queue further calls.
 const STREAMS_MAX: u32 = 2048;
-const HEADERS_MAX: u32 = 16 << 10;
+const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: its state here and in `h2`, and its call.
-const STREAM_BYTES: usize = 2 << 10;
+const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
@@ -58,16 +58,16 @@ enum ConnectionPhase {
 }
 
 pub(crate) struct Http2Connection {
-    since: Time,
+    opened_at: Time,
     pipe: Pipe,
-    filter: authority::Filter,
+    filter: authority::AuthorityFilter,
     phase: ConnectionPhase,
-    names: Rc<Names>,
+    allowed_hosts: Rc<AllowedHosts>,
     body_max: usize,
     calls: BTreeMap<u32, call::Stream>,
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that may still wait inside `h2`.
-    outgoing: usize,
+    h2_buffered_bytes: usize,
     /// The client has reset streams. `h2` reports that only when each stream is polled.
     has_resets: bool,
     /// Time of the last progress: a call, a message or a part of a reply.
@@ -79,45 +79,45 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http2Connection {
-    pub fn new(since: Time, names: Rc<Names>, body_max: usize) -> Self {
+    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
-            .max_header_list_size(HEADERS_MAX)
+            .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(pipe.clone());
         let phase = ConnectionPhase::Handshake(handshake);
-        let filter = authority::Filter::default();
+        let filter = authority::AuthorityFilter::default();
         Self {
-            since,
+            opened_at,
             pipe,
             filter,
             phase,
-            names,
+            allowed_hosts,
             body_max,
             calls: BTreeMap::new(),
             plain: BTreeMap::new(),
-            outgoing: 0,
+            h2_buffered_bytes: 0,
             has_resets: false,
-            last_progress_at: since,
+            last_progress_at: opened_at,
             is_idle: true,
             retired_at: None,
         }
     }
 
     /// Lets `h2` read and write, and accepts calls. Returns whether any call was accepted.
-    fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, Closed> {
+    fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, CloseReason> {
         let ConnectionPhase::Open(connection) = &mut self.phase else { unreachable!("the handshake is complete") };
         let mut has_accepted = false;
         while let Poll::Ready(next) = connection.poll_accept(context) {
-            let (request, respond) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
-            let number = respond.stream_id().as_u32();
+            let (request, responder) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
+            let number = responder.stream_id().as_u32();
             if call::is_grpc(&request) {
-                self.calls.insert(number, call::Stream::open(number, request, respond, events));
+                self.calls.insert(number, call::Stream::open(number, request, responder, events));
             } else {
-                self.plain.insert(number, plain::Stream::new(request, respond, self.body_max));
+                self.plain.insert(number, plain::Stream::new(request, responder, self.body_max));
             }
             has_accepted = true;
         }
@@ -142,7 +142,7 @@ impl Http2Connection {
             if !is_for_driver || driver_requests < DRIVER_REQUESTS_MAX {
                 driver_requests += usize::from(is_for_driver);
                 stream.is_for_driver = is_for_driver;
-                stream.serve(*number, &self.names, events);
+                stream.serve(*number, &self.allowed_hosts, events);
             }
         }
     }
@@ -153,24 +153,24 @@ impl Http2Connection {
             return false;
         }
         // `h2` has just been polled and the pipe is not full, so `h2` has written everything.
-        self.outgoing = 0;
+        self.h2_buffered_bytes = 0;
         let mut has_sent = false;
         self.calls.retain(|number, stream| {
-            let taken = stream.send();
-            self.outgoing += taken;
-            if taken > 0 {
-                events.push(Event::Taken { stream: *number, bytes: taken });
+            let sent_bytes = stream.send();
+            self.h2_buffered_bytes += sent_bytes;
+            if sent_bytes > 0 {
+                events.push(Event::ReplyConsumed { stream: *number, bytes: sent_bytes });
             }
             let is_finished = stream.has_ended();
             if is_finished {
                 stream.finish();
             }
-            has_sent |= is_finished || taken > 0;
+            has_sent |= is_finished || sent_bytes > 0;
             !is_finished
         });
         self.plain.retain(|number, stream| {
             let sent = stream.send(*number, events);
-            self.outgoing += sent.unwrap_or_default();
+            self.h2_buffered_bytes += sent.unwrap_or_default();
             has_sent |= stream.is_finished || sent.is_some();
             !stream.is_finished
         });
@@ -183,7 +183,7 @@ impl Http2Connection {
 
 impl Protocol for Http2Connection {
     fn receive(&mut self, bytes: &[u8]) {
-        self.pipe.receive(|input| self.filter.pass(bytes, input));
+        self.pipe.receive(|input| self.filter.process(bytes, input));
         self.has_resets |= self.filter.take_reset();
     }
 
@@ -193,7 +193,7 @@ impl Protocol for Http2Connection {
 
     fn deadline(&self) -> Option<Time> {
         match (&self.phase, self.retired_at) {
-            (ConnectionPhase::Handshake(_), _) => Some(self.since + RECEIVE_TIMEOUT),
+            (ConnectionPhase::Handshake(_), _) => Some(self.opened_at + RECEIVE_TIMEOUT),
             (ConnectionPhase::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
             (ConnectionPhase::Open(_), None) => self.is_idle.then_some(self.last_progress_at + IDLE_TIMEOUT),
         }
@@ -209,8 +209,8 @@ impl Protocol for Http2Connection {
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
-        let overhead = (self.calls.len() + self.plain.len()) * STREAM_BYTES;
-        self.pipe.unread() + self.outgoing + overhead + streams.sum::<usize>()
+        let overhead = (self.calls.len() + self.plain.len()) * STREAM_OVERHEAD_BYTES;
+        self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + streams.sum::<usize>()
     }
 
     fn stop(&mut self) {
@@ -262,7 +262,7 @@ impl Protocol for Http2Connection {
         }
     }
 
-    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
+    fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
         let context = &mut Context::from_waker(Waker::noop());
         if let ConnectionPhase::Handshake(handshake) = &mut self.phase {
             match Pin::new(handshake).poll(context) {

@@ -2,7 +2,7 @@
 
 use super::send_part;
 use crate::{
-    browsers::Names,
+    browsers::AllowedHosts,
     exchange::{Exchange, HEADER_COUNT_MAX, head_bytes},
     transport::Event,
 };
@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 /// Up to this many bytes of an oversized body are read and discarded before the request is refused. Responding before
 /// the body is complete resets the stream, and curl then reports the reset instead of the response.
-const DISCARDED_MAX: usize = 64 << 20;
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Stream {
     /// The request, with the part of its body that has arrived. `None` once the request is being served.
@@ -26,39 +26,39 @@ pub(super) struct Stream {
     /// `None` after the end of the request's body.
     body: Option<RecvStream>,
     /// Bytes of the body that have arrived.
-    received: usize,
+    received_bytes: usize,
     body_max: usize,
     /// The response has no body, because the method is HEAD.
-    is_head: bool,
+    is_head_request: bool,
     /// The request is answered by the driver, and so starts no call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
-    respond: SendResponse<Bytes>,
+    responder: SendResponse<Bytes>,
     /// `None` until the head of the response is sent.
     reply: Option<SendStream<Bytes>>,
     pub is_finished: bool,
 }
 
 impl Stream {
-    pub fn new(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, body_max: usize) -> Self {
+    pub fn new(request: Request<RecvStream>, mut responder: SendResponse<Bytes>, body_max: usize) -> Self {
         let (head, body) = request.into_parts();
         if head.headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
             let mut interim = Response::new(());
             *interim.status_mut() = StatusCode::CONTINUE;
             // An error means that the client has cancelled the request, which the next poll of the body reports.
-            let _ = respond.send_informational(interim);
+            let _ = responder.send_informational(interim);
         }
         let has_too_many_headers = head.headers.len() > HEADER_COUNT_MAX;
         let mut stream = Self {
-            is_head: head.method == Method::HEAD,
+            is_head_request: head.method == Method::HEAD,
             head_bytes: head_bytes(&head),
             request: Some(Request::from_parts(head, Vec::new())),
             body: Some(body),
-            received: 0,
+            received_bytes: 0,
             body_max,
             is_for_driver: false,
             exchange: Exchange::default(),
-            respond,
+            responder,
             reply: None,
             is_finished: false,
         };
@@ -77,10 +77,10 @@ impl Stream {
                 Poll::Ready(Some(Ok(data))) => {
                     // An error means that the stream has ended, which the next poll reports.
                     let _ = body.flow_control().release_capacity(data.len());
-                    self.received += data.len();
-                    if self.received <= self.body_max {
+                    self.received_bytes += data.len();
+                    if self.received_bytes <= self.body_max {
                         request.body_mut().extend_from_slice(&data);
-                    } else if self.received > DISCARDED_MAX {
+                    } else if self.received_bytes > DISCARDED_BYTES_MAX {
                         self.body = None;
                     }
                 }
@@ -88,7 +88,7 @@ impl Stream {
                 Poll::Ready(None) => self.body = None,
             }
         }
-        if self.received > self.body_max && self.request.take().is_some() {
+        if self.received_bytes > self.body_max && self.request.take().is_some() {
             self.exchange.refuse_long_body(self.body_max);
         }
         // A request that is cancelled before it is served must have no effect: a part of its body may be missing.
@@ -100,7 +100,7 @@ impl Stream {
     fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
         match &mut self.reply {
             Some(reply) => reply.poll_reset(context).is_ready(),
-            None => self.respond.poll_reset(context).is_ready(),
+            None => self.responder.poll_reset(context).is_ready(),
         }
     }
 
@@ -115,9 +115,9 @@ impl Stream {
     }
 
     /// Starts to serve the waiting request.
-    pub fn serve(&mut self, stream: u32, names: &Names, events: &mut Vec<Event>) {
-        let request = self.request.take().expect("it waits");
-        self.exchange.serve(stream, request.map(Bytes::from), names, events);
+    pub fn serve(&mut self, stream: u32, allowed_hosts: &AllowedHosts, events: &mut Vec<Event>) {
+        let request = self.request.take().expect("a request is waiting");
+        self.exchange.serve(stream, request.map(Bytes::from), allowed_hosts, events);
     }
 
     /// Passes `h2` as much of the response as flow control allows. Returns the number of bytes, or `None` if there was
@@ -132,8 +132,8 @@ impl Stream {
             if let Some(length) = self.exchange.length {
                 head.headers_mut().insert(CONTENT_LENGTH, length.into());
             }
-            match self.respond.send_response(head, self.is_head) {
-                Ok(_) if self.is_head => self.is_finished = true,
+            match self.responder.send_response(head, self.is_head_request) {
+                Ok(_) if self.is_head_request => self.is_finished = true,
                 Ok(reply) => self.reply = Some(reply),
                 Err(_) => self.cancel(stream, events),
             }
@@ -148,7 +148,7 @@ impl Stream {
             if !part.is_empty() {
                 return sent;
             }
-            events.push(Event::Taken { stream, bytes: *message_length });
+            events.push(Event::ReplyConsumed { stream, bytes: *message_length });
             self.exchange.parts.pop_front();
         }
         if self.exchange.is_complete {

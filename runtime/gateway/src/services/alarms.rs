@@ -26,12 +26,15 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     let alarms = match (alarm_request.action(), kind) {
         (AlarmAction::Get, _) => {
             check_writable(call).await?;
-            call.member(active_alarms).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
+            call.with_member(active_alarms)
+                .into_iter()
+                .filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind))
+                .collect()
         }
         (_, None) => Vec::new(),
         (action, Some(kind)) => {
             let (alarm, is_active) = (Alarm { member: alarm_request.member_id, kind }, action == AlarmAction::Activate);
-            let was_raised = call.member(|member| member.usage.alarms.contains(&alarm));
+            let was_raised = call.with_member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
             // The answer to a deactivation lists only alarms that were actually cleared.
@@ -46,11 +49,11 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
 /// that. The check refreshes an empty list of leases: a write that changes nothing, is allowed under every alarm, and
 /// does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
-    if let Some(text) = call.member(disk_error) {
-        return Err(Error::with(Code::Unavailable, text));
+    if let Some(text) = call.with_member(disk_error) {
+        return Err(Error::with_text(Code::Unavailable, text));
     }
     // Skip the check on a full disk: the client must see the NOSPACE alarm rather than an error.
-    if call.member(|member| member.storage != Storage::Full) {
+    if call.with_member(|member| member.storage != Storage::Full) {
         call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
     }
     Ok(())

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Span = Span::millis(20);
 pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListResponse, Error> {
     let revision = match list.linearizable {
         true => call.current_revision().await?,
-        false => call.member(|member| member.status.revision),
+        false => call.with_member(|member| member.status.revision),
     };
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
@@ -78,7 +78,7 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
         ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
-        _ => Err(error::UNEXPECTED),
+        _ => Err(error::UNEXPECTED_REPLY),
     }
 }
 
@@ -86,8 +86,8 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 /// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
 /// is still catching up, or a leadership transfer.
 async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
-    if call.member(MemberStatus::is_learner) {
-        return Err(error::AT_LEARNER);
+    if call.with_member(MemberStatus::is_learner) {
+        return Err(error::NOT_SUPPORTED_FOR_LEARNER);
     }
     let (deadline, mut is_roster_fresh) = (call.now() + CHANGE_TIMEOUT, false);
     loop {
@@ -106,7 +106,7 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                     Admin::ChangeMembers { change: Box::new(change.clone()), force: old_roster.voters.len() == 1 };
                 match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
                     ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
-                    ClientResponse::Refused { refusal, .. } if refusal.never_queued() => {
+                    ClientResponse::Refused { refusal, .. } if refusal.was_never_proposed() => {
                         Refusal::NotLeader { leader: None }.into()
                     }
                     _ => return await_epoch(call, &change, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
@@ -138,7 +138,7 @@ async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Ros
 }
 
 fn change_refused(why: impl ToString) -> Error {
-    Error::with(Code::FailedPrecondition, why.to_string())
+    Error::with_text(Code::FailedPrecondition, why.to_string())
 }
 
 /// The learners whose ids belong to no voter. Every other learner replaces a voter's lost disk.
@@ -182,7 +182,7 @@ fn peer_address(urls: &[String]) -> Result<String, Error> {
     let address = url.split_once("://").map(|(_, address)| address.trim_end_matches('/'));
     let has_port = |address: &&str| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let address = address.filter(has_port).ok_or(error::BAD_MEMBER_URLS)?;
-    check_address(address).map_err(|why| Error::with(Code::InvalidArgument, why))?;
+    check_address(address).map_err(|why| Error::with_text(Code::InvalidArgument, why))?;
     if is_wildcard(address) {
         return Err(invalid_peer_address(address, "a member can listen on it, but nobody can connect to it"));
     }
@@ -190,7 +190,7 @@ fn peer_address(urls: &[String]) -> Result<String, Error> {
 }
 
 fn invalid_peer_address(address: &str, why: &str) -> Error {
-    Error::with(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
+    Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 
 /// The error for an attempt to add a member that is not running yet.
@@ -202,5 +202,5 @@ fn not_joined(roster: &Roster, peer: &str) -> Error {
          its ios.toml, start it, and repeat this command: ios serve --id {id} --config ios.toml --data DIR --join {}",
         join_address.unwrap_or("HOST:PORT")
     );
-    Error::with(Code::FailedPrecondition, text)
+    Error::with_text(Code::FailedPrecondition, text)
 }

@@ -24,7 +24,7 @@ pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<Campaign
 }
 
 pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<ProclaimResponse, Error> {
-    let leader = proclaim.leader.ok_or(error::NO_LEADER_KEY)?;
+    let leader = proclaim.leader.ok_or(error::MISSING_LEADER_KEY)?;
     let put = Operation::put_with_lease(&leader.key, &proclaim.value, LeaseId(leader.lease.cast_unsigned()));
     let (revision, is_leader) = write_if_leader(call, &leader, put).await?;
     if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
@@ -32,7 +32,7 @@ pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<Proclaim
 
 /// Gives up the leadership. It is not an error if the leadership is already lost.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
-    let leader = resign.leader.ok_or(error::NO_LEADER_KEY)?;
+    let leader = resign.leader.ok_or(error::MISSING_LEADER_KEY)?;
     let (revision, _) = write_if_leader(call, &leader, Operation::delete(&leader.key)).await?;
     Ok(ResignResponse { header: call.header(revision) })
 }
@@ -42,27 +42,27 @@ async fn write_if_leader(call: &Call, leader: &LeaderKey, operation: Operation<'
     let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
     let transaction = Transaction::default().when(fence.compare()).then(operation);
     let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
-    let OperationResult::Branch { held, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
-    Ok((revision, held))
+    let OperationResult::Branch { succeeded, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    Ok((revision, succeeded))
 }
 
 /// Waits for the observer's next read, and returns the leader that it found, if any.
 async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
     let (revision, reply) = observer.next_result().await??;
-    let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(found.first().map(|pair| LeaderResponse { header: call.header(revision), kv: Some(key_value(&reply, pair)) }))
 }
 
 pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse, Error> {
-    let mut observer = RecipeDriver::start(call, Observer::of_any_key(&leader.name));
+    let mut observer = RecipeDriver::start(call, Observer::etcd_compatible(&leader.name));
     next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
 /// Sends the current leader, and again whenever the leader or its value changes. Changes in quick
 /// succession may be reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
-    let request: LeaderRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
-    let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::of_any_key(&request.name)), None);
+    let request: LeaderRequest = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
+    let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::etcd_compatible(&request.name)), None);
     loop {
         if let Some(leader) = next_leader(call, &mut observer).await?
             && last_sent != leader.kv

@@ -15,25 +15,25 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
-use iosdb_store::{Attach, Operation, Put};
+use iosdb_store::{Operation, Put, PutLease};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.
 const HEALTH_KEY: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Error> {
     ranges::check(&request)?;
-    ReadStrategy::choose(async |strategy| read_range(call, &request, strategy).await).await
+    ReadStrategy::with_fallback(async |strategy| read_range(call, &request, strategy).await).await
 }
 
 async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy) -> Result<RangeResponse, Error> {
     let mut operations = Vec::new();
-    ranges::push(request, strategy, &mut operations);
-    let (mode, payload) = (ranges::mode(request.serializable), operations.into());
+    ranges::encode_operations(request, strategy, &mut operations);
+    let (mode, payload) = (ranges::read_mode(request.serializable), operations.into());
     let (revision, reply) = match &request.key[..] {
         HEALTH_KEY => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,
     };
-    let mut partial = ranges::take(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
+    let mut partial = ranges::decode_results(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
     if !partial.is_complete() {
         partial.read_remaining(call, request, revision).await?;
     }
@@ -58,13 +58,13 @@ pub(super) fn put_operation(request: &PutRequest) -> Operation<'_> {
     Operation::Put(Put {
         key: &request.key,
         value: (!request.ignore_value).then_some(&request.value[..]),
-        lease: if request.ignore_lease { Attach::Keep } else { Attach::To(lease) },
+        lease: if request.ignore_lease { PutLease::Keep } else { PutLease::To(lease) },
         previous: request.prev_kv,
     })
 }
 
 pub(super) fn put_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<PutResponse, Error> {
-    let OperationResult::Written { previous } = result else { return Err(error::UNEXPECTED) };
+    let OperationResult::Written { previous } = result else { return Err(error::UNEXPECTED_REPLY) };
     Ok(PutResponse { header: None, prev_kv: previous.map(|pair| key_value(reply, pair)) })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
 }
 
 pub(super) fn delete_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<DeleteRangeResponse, Error> {
-    let OperationResult::Deleted(deleted) = result else { return Err(error::UNEXPECTED) };
+    let OperationResult::Deleted(deleted) = result else { return Err(error::UNEXPECTED_REPLY) };
     let prev_kvs = deleted.pairs.items().map(|pair| key_value(reply, pair)).collect();
     Ok(DeleteRangeResponse { header: None, deleted: deleted.count.cast_signed(), prev_kvs })
 }
@@ -95,10 +95,10 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
 pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
     let has_overlap = transactions::check(&transaction)?;
     let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
-    if transactions::writes(&transaction) {
+    if transactions::has_writes(&transaction) {
         execute(ReadStrategy::SingleRequest).await
     } else {
-        ReadStrategy::choose(execute).await
+        ReadStrategy::with_fallback(execute).await
     }
 }
 
@@ -110,7 +110,7 @@ async fn execute_transaction(
 ) -> Result<TxnResponse, Error> {
     let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
     let (revision, reply) = call.execute(mode, payload).await?;
-    let mut partial = transactions::take(transaction, strategy, &reply, only_result(&reply)?)?;
+    let mut partial = transactions::decode_result(transaction, strategy, &reply, only_result(&reply)?)?;
     partial.read_remaining(call, revision).await?;
     let mut response = partial.response;
     transactions::add_headers(&mut response, revision);
@@ -119,7 +119,9 @@ async fn execute_transaction(
 
 /// The revision of the last compaction. Before the first one, it is -1, as in etcd.
 fn compacted_revision(call: &Call) -> i64 {
-    call.member(|member| if member.oldest == Revision(0) { -1 } else { member.oldest.0.cast_signed() })
+    call.with_member(
+        |member| if member.oldest_revision == Revision(0) { -1 } else { member.oldest_revision.0.cast_signed() },
+    )
 }
 
 pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<CompactionResponse, Error> {

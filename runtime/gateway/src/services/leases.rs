@@ -16,7 +16,7 @@ use iosdb_store::{List, Operation, encode_list};
 /// The longest time to live that etcd grants, in seconds. Ios accepts it, but grants at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 /// Maximum number of leases refreshed by one request.
-const REFRESHED_MAX: usize = 10_000;
+const REFRESH_BATCH_MAX: usize = 10_000;
 
 fn lease(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
@@ -34,7 +34,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
     let (revision, reply) =
         call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
-    let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     let (header, id) = (call.header(revision), lease.0.cast_signed());
     Ok(LeaseGrantResponse { header, id, ttl: seconds(ttl), error: String::new() })
 }
@@ -51,7 +51,7 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
-        while ids.len() < REFRESHED_MAX
+        while ids.len() < REFRESH_BATCH_MAX
             && let Some(message) = call.buffered_message()
         {
             ids.push(decode::<LeaseKeepAliveRequest>(message)?.id);
@@ -59,7 +59,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
         let (revision, reply) = call.execute_urgently(ExecutionMode::Write, payload).await?;
-        let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
+        let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
         let header = call.header(revision);
         for (id, ttl) in ids.into_iter().zip(ttls.items()) {
             call.send(&LeaseKeepAliveResponse { header, id, ttl: seconds(ttl) }).await;
@@ -80,7 +80,7 @@ pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<
             let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
             Ok(LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found })
         }
-        Ok(_) => Err(error::UNEXPECTED),
+        Ok(_) => Err(error::UNEXPECTED_REPLY),
         Err(error) if error == error::LEASE_NOT_FOUND => Ok(not_found),
         Err(error) => Err(error),
     }
@@ -91,9 +91,9 @@ pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRespo
     loop {
         let payload = request(Operation::Leases { from });
         let (revision, reply) = call.execute_or_read_locally(ExecutionMode::Read(ReadMode::Leader), payload).await?;
-        call.collect(reply.len())?;
+        call.charge_reply(reply.len())?;
         let OperationResult::Leases { leases: found, more } = only_result(&reply)? else {
-            return Err(error::UNEXPECTED);
+            return Err(error::UNEXPECTED_REPLY);
         };
         for lease in found.items() {
             leases.push(LeaseStatus { id: lease.0.cast_signed() });

@@ -34,12 +34,12 @@ pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revisi
         let result = driver.next_result().await?;
         match (driver.recipe.state().clone(), result) {
             (ContenderState::Won(fence), Ok((revision, _))) => {
-                driver.hand_over();
+                driver.finish_without_release();
                 return Ok((revision, fence));
             }
             (ContenderState::Queued, _) => {}
             (ContenderState::Lost, _) => return Err(error::SESSION_EXPIRED),
-            (_, result) => return Err(result.err().unwrap_or(error::UNEXPECTED)),
+            (_, result) => return Err(result.err().unwrap_or(error::UNEXPECTED_REPLY)),
         }
     }
 }
@@ -51,7 +51,7 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
     let (_, reply) = call
         .execute(ExecutionMode::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL }))
         .await?;
-    let OperationResult::Granted { lease, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
+    let OperationResult::Granted { lease, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
     Ok(lease)
 }
 

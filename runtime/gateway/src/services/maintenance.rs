@@ -26,10 +26,10 @@ use iosdb_store::{
 /// How long to wait for a snapshot that makes no progress.
 const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// Delay before a request to this member is retried.
-const RETRY_AFTER: Span = Span::millis(20);
+const RETRY_DELAY: Span = Span::millis(20);
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
-    Ok(call.member(|member| {
+    Ok(call.with_member(|member| {
         let status = &member.status;
         let no_leader = status.leader.is_none().then(|| error::NO_LEADER.text.into_owned());
         let state = member.usage.state;
@@ -44,7 +44,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
             errors: no_leader.into_iter().chain(alarms::errors(member)).collect(),
             db_size_in_use: state.used.cast_signed(),
             is_learner: member.is_learner(),
-            storage_version: call.version().of_cluster().to_string(),
+            storage_version: call.version().cluster_version().to_string(),
             db_size_quota: state.limit.try_into().unwrap_or(i64::MAX),
             downgrade_info: None,
         }
@@ -58,17 +58,17 @@ pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResp
 
 /// The target may be the current leader. As in etcd, the reply has no header.
 pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
-    let members = call.member(|member| member.status.members.clone());
+    let members = call.with_member(|member| member.status.members.clone());
     let target = members.into_iter().find(|node| member_id(*node) == transfer.target_id);
     let target: NodeId = target.ok_or(error::BAD_TRANSFEREE)?;
-    if call.member(|member| member.status.node == target && member.status.leader == Some(target)) {
+    if call.with_member(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
     }
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Transfer { to: Some(target) })).await? {
         ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
         ClientResponse::Refused { refusal: Refusal::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
         ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
-        _ => Err(error::UNEXPECTED),
+        _ => Err(error::UNEXPECTED_REPLY),
     }
 }
 
@@ -86,7 +86,7 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
         if at == Revision(0) {
             at = current;
         }
-        let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
+        let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
         for pair in found.pairs.items() {
             let metadata = pair.metadata;
             for number in
@@ -114,7 +114,7 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
     Ok(HashKvResponse {
         header: call.header(current),
         hash,
-        compact_revision: call.member(|member| member.oldest.0.cast_signed()),
+        compact_revision: call.with_member(|member| member.oldest_revision.0.cast_signed()),
         hash_revision: at.0.cast_signed(),
     })
 }
@@ -122,14 +122,15 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 /// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a leader,
 /// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
-    call.message().await.ok_or(error::NO_MESSAGE)?;
+    call.message().await.ok_or(error::MISSING_REQUEST)?;
     // Use a write, because a member has no snapshot until the log has an entry.
     let current = call.latest_revision(ExecutionMode::Write).await?;
-    if call.member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
+    if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
     let snapshot = durable_snapshot(call, current).await?;
-    let (cluster, member, unix_ns) = call.member(|member| (member.status.cluster, member.status.node, member.unix_ns));
+    let (cluster, member, unix_ns) =
+        call.with_member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
     // The remaining bytes. This is an upper bound, because the backup leaves out parts of the snapshot.
     let mut remaining = snapshot.seal.length;
@@ -144,9 +145,9 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         call.wait_for_capacity().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
         remaining -= block.len() as u64;
-        send(encoder.block(&block).map_err(|_| error::UNEXPECTED)?.into(), remaining).await;
+        send(encoder.block(&block).map_err(|_| error::UNEXPECTED_REPLY)?.into(), remaining).await;
     }
-    send(encoder.finish().map_err(|_| error::UNEXPECTED)?.into(), 0).await;
+    send(encoder.finish().map_err(|_| error::UNEXPECTED_REPLY)?.into(), 0).await;
     Ok(())
 }
 
@@ -155,7 +156,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
     let mut above = None;
     let (mut last_written, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
     while call.now() < deadline {
-        let (member_revision, applied) = call.member(|member| (member.status.revision, member.status.applied));
+        let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {
             let above = *above.get_or_insert(applied);
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
@@ -165,10 +166,10 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
                 }
                 ClientResponse::Snapshot { .. } => {}
                 ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
-                _ => return Err(error::UNEXPECTED),
+                _ => return Err(error::UNEXPECTED_REPLY),
             }
         }
-        call.sleep(RETRY_AFTER).await;
+        call.sleep(RETRY_DELAY).await;
     }
     Err(error::TIMED_OUT)
 }
@@ -177,7 +178,7 @@ async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<
     loop {
         match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { seal, number })).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
-            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_AFTER).await,
+            ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
             // A newer snapshot has replaced this one.
             _ => return Err(error::SNAPSHOT_REPLACED),

@@ -87,7 +87,7 @@ async fn unary<Q: Message + Default, R: Message>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<R, Error>,
 ) -> Result<(), Error> {
-    let request = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
+    let request = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
     let reply = serve(&call, request).await?;
     call.reply(&reply);
     Ok(())
@@ -136,13 +136,13 @@ fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
         Ok(Reply::Outcomes(results)) => Ok(results),
         Ok(Reply::Refused(cause)) => Err(cause.into()),
         Ok(Reply::Brief(_)) => Err(error::TIMED_OUT),
-        Err(_) => Err(error::UNEXPECTED),
+        Err(_) => Err(error::UNEXPECTED_REPLY),
     }
 }
 
 /// The result of a request with one operation.
 fn only_result(reply: &Bytes) -> Result<OperationResult<'_>, Error> {
-    results(reply)?.pop().ok_or(error::UNEXPECTED)
+    results(reply)?.pop().ok_or(error::UNEXPECTED_REPLY)
 }
 
 /// A key in etcd's form. Key and value share the memory of the reply.

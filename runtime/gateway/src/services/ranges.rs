@@ -22,7 +22,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::ExecutionMode, message::ReadMode};
-use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
+use iosdb_store::{Codec as _, Found, Operation, Order, Part, Range, SortBy};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,21 +32,21 @@ pub(super) enum ReadStrategy {
     SingleRequest,
     Paged,
     /// In pages without a limit, to be sorted by the gateway.
-    Unsorted,
+    SortInGateway,
 }
 
 impl ReadStrategy {
-    /// Calls `read`, and retries with [`ReadStrategy::Unsorted`] if the store cannot sort a range.
-    pub async fn choose<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
+    /// Calls `read`, and retries with [`ReadStrategy::SortInGateway`] if the store cannot sort a range.
+    pub async fn with_fallback<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::Paged).await {
-            Err(error) if error == error::TOO_LARGE => read(Self::Unsorted).await,
+            Err(error) if error == error::REQUEST_TOO_LARGE => read(Self::SortInGateway).await,
             result => result,
         }
     }
 
     /// The number of keys to ask the store for; `None` means all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
-        let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
+        let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::SortInGateway)?;
         // The store bounds its scan, and may stop without knowing whether a key follows. Asking for one extra key shows
         // whether there are more.
         let may_stop_early = self == Self::Paged && order(request) == Order::default();
@@ -69,15 +69,15 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Error> {
 }
 
 /// The read mode: any member serves a serializable read from its local state.
-pub(super) fn mode(is_serializable: bool) -> ExecutionMode {
+pub(super) fn read_mode(is_serializable: bool) -> ExecutionMode {
     ExecutionMode::Read(if is_serializable { ReadMode::Stale } else { ReadMode::Leader })
 }
 
 /// Appends the operations for a request: one, or two if the keys also have to be counted.
-pub(super) fn push(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
+pub(super) fn encode_operations(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
     Operation::Range(range(request, strategy, 0)).encode(out);
     if needs_count(request) {
-        Operation::Range(count(request)).encode(out);
+        Operation::Range(count_range(request)).encode(out);
     }
 }
 
@@ -98,7 +98,7 @@ fn truncates_before_sort(request: &RangeRequest) -> bool {
     request.limit > 0 && has_only_target && !is_filtered(request)
 }
 
-fn count(request: &RangeRequest) -> Range<'_> {
+fn count_range(request: &RangeRequest) -> Range<'_> {
     let at = Revision(request.revision.max(0).cast_unsigned());
     Range { at, part: Part::Count, ..Range::new(keys(&request.key, &request.range_end)) }
 }
@@ -106,7 +106,7 @@ fn count(request: &RangeRequest) -> Range<'_> {
 /// The operation that reads a range, given that earlier pages have yielded `returned` keys.
 fn range(request: &RangeRequest, strategy: ReadStrategy, returned: usize) -> Range<'_> {
     if request.count_only {
-        return count(request);
+        return count_range(request);
     }
     // An upper bound of 0 means that there is no upper bound.
     let revision_bounds = |first: i64, last: i64| {
@@ -122,7 +122,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: usize) -> Ran
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
         modified: revision_bounds(request.min_mod_revision, request.max_mod_revision),
         created: revision_bounds(request.min_create_revision, request.max_create_revision),
-        ..count(request)
+        ..count_range(request)
     }
 }
 
@@ -132,11 +132,11 @@ fn order(request: &RangeRequest) -> Order {
         return Order::default();
     }
     let by = match request.sort_target() {
-        SortTarget::Key => By::Key,
-        SortTarget::Version => By::Version,
-        SortTarget::Create => By::Created,
-        SortTarget::Mod => By::Modified,
-        SortTarget::Value => By::Value,
+        SortTarget::Key => SortBy::Key,
+        SortTarget::Version => SortBy::Version,
+        SortTarget::Create => SortBy::Created,
+        SortTarget::Mod => SortBy::Modified,
+        SortTarget::Value => SortBy::Value,
     };
     Order { by, descending: request.sort_order() == SortOrder::Descend }
 }
@@ -146,22 +146,23 @@ pub(super) struct PartialRange {
     pub response: RangeResponse,
     strategy: ReadStrategy,
     /// The key from which to continue reading.
-    next: Option<Bytes>,
+    next_read_key: Option<Bytes>,
     /// The key from which to continue counting.
-    next_counted: Option<Bytes>,
+    next_count_key: Option<Bytes>,
 }
 
-/// Consumes the results of the operations that [`push`] has encoded for this request.
-pub(super) fn take<'a>(
+/// Consumes the results of the operations that [`encode_operations`] has encoded for this request.
+pub(super) fn decode_results<'a>(
     request: &RangeRequest,
     strategy: ReadStrategy,
     reply: &Bytes,
     results: &mut impl Iterator<Item = OperationResult<'a>>,
 ) -> Result<PartialRange, Error> {
-    let mut partial = PartialRange { response: RangeResponse::default(), strategy, next: None, next_counted: None };
-    partial.add(request, reply, &expect_found(results.next())?);
+    let mut partial =
+        PartialRange { response: RangeResponse::default(), strategy, next_read_key: None, next_count_key: None };
+    partial.add_page(request, reply, &expect_found(results.next())?);
     if needs_count(request) {
-        partial.count(reply, &expect_found(results.next())?);
+        partial.add_count(reply, &expect_found(results.next())?);
     }
     Ok(partial)
 }
@@ -169,7 +170,7 @@ pub(super) fn take<'a>(
 fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
     match result {
         Some(OperationResult::Found(found)) => Ok(found),
-        _ => Err(error::UNEXPECTED),
+        _ => Err(error::UNEXPECTED_REPLY),
     }
 }
 
@@ -179,23 +180,24 @@ fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
 }
 
 impl PartialRange {
-    fn add(&mut self, request: &RangeRequest, reply: &Bytes, found: &Found<'_>) {
+    fn add_page(&mut self, request: &RangeRequest, reply: &Bytes, found: &Found<'_>) {
         if request.count_only {
-            return self.count(reply, found);
+            return self.add_count(reply, found);
         }
         self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
         let is_full = self.strategy.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
-        self.next = next_page_key(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
-        self.response.more = found.more && self.next.is_none();
+        self.next_read_key =
+            next_page_key(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
+        self.response.more = found.more && self.next_read_key.is_none();
     }
 
-    fn count(&mut self, reply: &Bytes, found: &Found<'_>) {
+    fn add_count(&mut self, reply: &Bytes, found: &Found<'_>) {
         self.response.count += found.count.cast_signed();
-        self.next_counted = next_page_key(reply, found);
+        self.next_count_key = next_page_key(reply, found);
     }
 
     pub fn is_complete(&self) -> bool {
-        self.next.is_none() && self.next_counted.is_none()
+        self.next_read_key.is_none() && self.next_count_key.is_none()
     }
 
     /// Reads the remaining pages, at the revision of the first page.
@@ -207,18 +209,18 @@ impl PartialRange {
     ) -> Result<(), Error> {
         let at = if request.revision > 0 { request.revision } else { revision.0.cast_signed() };
         let read = async |operation: Range<'_>| {
-            call.execute(mode(request.serializable), super::request(Operation::Range(operation))).await
+            call.execute(read_mode(request.serializable), super::request(Operation::Range(operation))).await
         };
-        while let Some(key) = self.next.take() {
+        while let Some(key) = self.next_read_key.take() {
             let rest = RangeRequest { key, revision: at, ..request.clone() };
             let (_, reply) = read(range(&rest, self.strategy, self.response.kvs.len())).await?;
             let found = expect_found(Some(only_result(&reply)?))?;
-            call.collect(reply.len() + found.count as usize * size_of::<KeyValue>())?;
-            self.add(request, &reply, &found);
+            call.charge_reply(reply.len() + found.count as usize * size_of::<KeyValue>())?;
+            self.add_page(request, &reply, &found);
         }
-        while let Some(key) = self.next_counted.take() {
-            let (_, reply) = read(count(&RangeRequest { key, revision: at, ..request.clone() })).await?;
-            self.count(&reply, &expect_found(Some(only_result(&reply)?))?);
+        while let Some(key) = self.next_count_key.take() {
+            let (_, reply) = read(count_range(&RangeRequest { key, revision: at, ..request.clone() })).await?;
+            self.add_count(&reply, &expect_found(Some(only_result(&reply)?))?);
         }
         Ok(())
     }
@@ -248,11 +250,11 @@ impl PartialRange {
 /// Sorts the pairs. Ties stay in key order, whether the sort is ascending or descending.
 fn sort(order: Order, pairs: &mut [KeyValue]) {
     let compare = |one: &KeyValue, other: &KeyValue| match order.by {
-        By::Key => one.key.cmp(&other.key),
-        By::Version => one.version.cmp(&other.version),
-        By::Created => one.create_revision.cmp(&other.create_revision),
-        By::Modified => one.mod_revision.cmp(&other.mod_revision),
-        By::Value => one.value.cmp(&other.value),
+        SortBy::Key => one.key.cmp(&other.key),
+        SortBy::Version => one.version.cmp(&other.version),
+        SortBy::Created => one.create_revision.cmp(&other.create_revision),
+        SortBy::Modified => one.mod_revision.cmp(&other.mod_revision),
+        SortBy::Value => one.value.cmp(&other.value),
     };
     if order != Order::default() {
         pairs.sort_by(|one, other| if order.descending { compare(other, one) } else { compare(one, other) });

@@ -15,9 +15,9 @@ use iosdb_core::{
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
 /// The credit of a watch in bytes. It is small, because a recipe opens a new watch after the first event.
-const CREDIT: u32 = 1 << 10;
+const CREDIT_BYTES: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
-const RETRY_AFTER: Span = Span::millis(100);
+const RETRY_DELAY: Span = Span::millis(100);
 
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
@@ -41,7 +41,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
     }
 
     /// Ends the recipe without releasing it, so its key stays for the client.
-    pub fn hand_over(mut self) {
+    pub fn finish_without_release(mut self) {
         self.releases_on_drop = false;
     }
 
@@ -59,13 +59,13 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
                         return self.execute(request, execution_mode, payload).await;
                     }
                     RecipeOutput::Watch { watch, payload, from } => {
-                        self.watch = Some((watch, self.call.watch(payload, from, CREDIT)));
+                        self.watch = Some((watch, self.call.watch(payload, from, CREDIT_BYTES)));
                     }
                     RecipeOutput::EndWatch { .. } => {
                         self.watch.take().into_iter().for_each(|(_, id)| self.call.unwatch(id))
                     }
                     RecipeOutput::Report(_) => {}
-                    RecipeOutput::Finished => return Err(error::UNEXPECTED),
+                    RecipeOutput::Finished => return Err(error::UNEXPECTED_REPLY),
                 }
             }
             let input = self.next_input().await?;
@@ -96,7 +96,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
                     if matches!(refusal, Refusal::Overloaded { .. }) {
                         return Err(error::TOO_MANY_REQUESTS);
                     }
-                    self.call.sleep(RETRY_AFTER).await;
+                    self.call.sleep(RETRY_DELAY).await;
                     return Ok(RecipeInput::WatchEnded { watch });
                 }
                 _ => {}

@@ -33,7 +33,8 @@ pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
-    let has_overlap = check_writes(&transaction.success)?.overlap() | check_writes(&transaction.failure)?.overlap();
+    let has_overlap =
+        check_writes(&transaction.success)?.has_overlap() | check_writes(&transaction.failure)?.has_overlap();
     if count + usize::from(has_overlap) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(has_overlap) }
 }
 
@@ -67,19 +68,21 @@ fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Err
 /// The keys that a branch might put or delete.
 #[derive(Default)]
 struct Writes<'a> {
-    put: BTreeSet<&'a [u8]>,
-    deleted: Vec<Keys<'a>>,
+    put_keys: BTreeSet<&'a [u8]>,
+    deleted_ranges: Vec<Keys<'a>>,
 }
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
         // etcd's check treats the end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
-        let is_deleted = self.deleted.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
-        if self.put.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
+        let is_deleted = self.deleted_ranges.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
+        if self.put_keys.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
 
-    fn overlap(&self) -> bool {
-        self.deleted.iter().any(|keys| self.put.range(keys.first()..).next().is_some_and(|key| keys.contains(key)))
+    fn has_overlap(&self) -> bool {
+        self.deleted_ranges
+            .iter()
+            .any(|keys| self.put_keys.range(keys.first()..).next().is_some_and(|key| keys.contains(key)))
     }
 }
 
@@ -89,17 +92,17 @@ impl<'a> Writes<'a> {
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut writes = Writes::default();
-    writes.deleted.extend(requests().filter_map(|request| match request {
+    writes.deleted_ranges.extend(requests().filter_map(|request| match request {
         Request::RequestDeleteRange(delete) => Some(keys(&delete.key, &delete.range_end)),
         _ => None,
     }));
     for request in requests() {
         let Request::RequestTxn(nested) = request else { continue };
         let (then, otherwise) = (check_writes(&nested.success)?, check_writes(&nested.failure)?);
-        for key in then.put.union(&otherwise.put) {
+        for key in then.put_keys.union(&otherwise.put_keys) {
             writes.put(key)?;
         }
-        writes.deleted.extend(then.deleted.into_iter().chain(otherwise.deleted));
+        writes.deleted_ranges.extend(then.deleted_ranges.into_iter().chain(otherwise.deleted_ranges));
     }
     for request in requests() {
         if let Request::RequestPut(put) = request {
@@ -112,9 +115,9 @@ fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
 // ---- Requests.
 
 /// Whether any branch contains a write.
-pub(super) fn writes(transaction: &TxnRequest) -> bool {
+pub(super) fn has_writes(transaction: &TxnRequest) -> bool {
     transaction.success.iter().chain(&transaction.failure).any(|operation| match &operation.request {
-        Some(Request::RequestTxn(nested)) => writes(nested),
+        Some(Request::RequestTxn(nested)) => has_writes(nested),
         request => !matches!(request, Some(Request::RequestRange(_))),
     })
 }
@@ -130,8 +133,9 @@ pub(super) fn encode(
     if has_overlap {
         Operation::AllowRewrites.encode(&mut request);
     }
-    push(transaction, strategy, compacted, &mut request);
-    let mode = if writes(transaction) { ExecutionMode::Write } else { ranges::mode(is_serializable(transaction)) };
+    encode_transaction(transaction, strategy, compacted, &mut request);
+    let mode =
+        if has_writes(transaction) { ExecutionMode::Write } else { ranges::read_mode(is_serializable(transaction)) };
     (mode, request.into())
 }
 
@@ -146,27 +150,28 @@ fn is_serializable(transaction: &TxnRequest) -> bool {
         })
 }
 
-fn push(transaction: &TxnRequest, strategy: ReadStrategy, compacted: i64, out: &mut Vec<u8>) {
+fn encode_transaction(transaction: &TxnRequest, strategy: ReadStrategy, compacted: i64, out: &mut Vec<u8>) {
     let mut compares = Vec::new();
     transaction.compare.iter().for_each(|compare| to_store_compare(compare).encode(&mut compares));
     let [then, otherwise] =
-        [&transaction.success, &transaction.failure].map(|list| operations(list, strategy, compacted));
+        [&transaction.success, &transaction.failure].map(|list| encode_branch(list, strategy, compacted));
     Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) }
         .encode(out);
 }
 
-fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec<u8> {
+fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec<u8> {
     let mut out = Vec::new();
     for operation in list {
-        match operation.request.as_ref().expect("it was checked") {
+        match operation.request.as_ref().expect("`check` refuses an empty operation") {
             // Outside of a transaction, etcd treats a negative revision as the current one.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
-                Operation::Range(Range { at: Range::NEGATIVE, ..Range::new(Keys::One(&range.key)) }).encode(&mut out);
+                Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(Keys::One(&range.key)) })
+                    .encode(&mut out);
             }
-            Request::RequestRange(range) => ranges::push(range, strategy, &mut out),
+            Request::RequestRange(range) => ranges::encode_operations(range, strategy, &mut out),
             Request::RequestPut(put) => kv::put_operation(put).encode(&mut out),
             Request::RequestDeleteRange(delete) => kv::delete_operation(delete).encode(&mut out),
-            Request::RequestTxn(nested) => push(nested, strategy, compacted, &mut out),
+            Request::RequestTxn(nested) => encode_transaction(nested, strategy, compacted, &mut out),
         }
     }
     out
@@ -226,18 +231,18 @@ pub(super) struct PartialTxn<'a> {
     ranges: Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 }
 
-pub(super) fn take<'a>(
+pub(super) fn decode_result<'a>(
     transaction: &'a TxnRequest,
     strategy: ReadStrategy,
     reply: &Bytes,
     result: OperationResult<'_>,
 ) -> Result<PartialTxn<'a>, Error> {
     let mut ranges = Vec::new();
-    let response = take_branch(transaction, strategy, reply, result, &mut Vec::new(), &mut ranges)?;
+    let response = decode_branch(transaction, strategy, reply, result, &mut Vec::new(), &mut ranges)?;
     Ok(PartialTxn { response, ranges })
 }
 
-fn take_branch<'a>(
+fn decode_branch<'a>(
     transaction: &'a TxnRequest,
     strategy: ReadStrategy,
     reply: &Bytes,
@@ -245,15 +250,15 @@ fn take_branch<'a>(
     path: &mut Vec<usize>,
     incomplete: &mut Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 ) -> Result<TxnResponse, Error> {
-    let OperationResult::Branch { held, outcomes: results } = result else { return Err(error::UNEXPECTED) };
-    let operations = if held { &transaction.success } else { &transaction.failure };
+    let OperationResult::Branch { succeeded, outcomes: results } = result else { return Err(error::UNEXPECTED_REPLY) };
+    let operations = if succeeded { &transaction.success } else { &transaction.failure };
     let (mut results, mut responses) = (results.into_iter(), Vec::with_capacity(operations.len()));
     for (position, operation) in operations.iter().enumerate() {
         path.push(position);
-        let mut next = || results.next().ok_or(error::UNEXPECTED);
-        let response = match operation.request.as_ref().expect("it was checked") {
+        let mut next = || results.next().ok_or(error::UNEXPECTED_REPLY);
+        let response = match operation.request.as_ref().expect("`check` refuses an empty operation") {
             Request::RequestRange(range) => {
-                let partial = ranges::take(range, strategy, reply, &mut results)?;
+                let partial = ranges::decode_results(range, strategy, reply, &mut results)?;
                 let is_complete = partial.is_complete();
                 if !is_complete {
                     incomplete.push((path.clone(), range, partial));
@@ -265,13 +270,13 @@ fn take_branch<'a>(
             Request::RequestPut(_) => Response::ResponsePut(kv::put_response(reply, &next()?)?),
             Request::RequestDeleteRange(_) => Response::ResponseDeleteRange(kv::delete_response(reply, &next()?)?),
             Request::RequestTxn(nested) => {
-                Response::ResponseTxn(take_branch(nested, strategy, reply, next()?, path, incomplete)?)
+                Response::ResponseTxn(decode_branch(nested, strategy, reply, next()?, path, incomplete)?)
             }
         };
         responses.push(ResponseOp { response: Some(response) });
         path.pop();
     }
-    Ok(TxnResponse { header: None, succeeded: held, responses })
+    Ok(TxnResponse { header: None, succeeded, responses })
 }
 
 impl PartialTxn<'_> {
@@ -283,7 +288,7 @@ impl PartialTxn<'_> {
             let mut transaction = &mut self.response;
             for position in nested {
                 let response = transaction.responses[*position].response.as_mut();
-                let Some(Response::ResponseTxn(inner)) = response else { return Err(error::UNEXPECTED) };
+                let Some(Response::ResponseTxn(inner)) = response else { return Err(error::UNEXPECTED_REPLY) };
                 transaction = inner;
             }
             transaction.responses[*last].response = Some(Response::ResponseRange(partial.finish(request)));

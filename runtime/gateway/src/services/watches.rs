@@ -35,17 +35,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The watch id that stands for all watches of a stream, or for none.
 const NO_WATCH: i64 = -1;
 /// Bytes of events that the member may send before the client has read them.
-const CREDIT: u32 = 1 << 20;
+const CREDIT_BYTES: u32 = 1 << 20;
 /// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by at most one event.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// How often a watch with `progress_notify` gets a notification while it has no events.
 const PROGRESS_INTERVAL: Span = Span::secs(5);
 /// How long to wait before a watch is opened again, or the current revision read again. The backoff of a watch doubles
-/// each time, up to [`RETRY_MAX`].
-const RETRY_AFTER: Span = Span::millis(100);
-const RETRY_MAX: Span = Span::secs(2);
+/// each time, up to [`BACKOFF_MAX`].
+const RETRY_DELAY: Span = Span::millis(100);
+const BACKOFF_MAX: Span = Span::secs(2);
 /// How many ended watches a stream remembers.
-const ENDED_MAX: usize = 1024;
+const ENDED_WATCHES_MAX: usize = 1024;
 
 /// One watch of a stream.
 struct StreamWatch {
@@ -54,19 +54,19 @@ struct StreamWatch {
     reopen_at: Time,
     backoff: Span,
     payload: Bytes,
-    start: Revision,
+    start_revision: Revision,
     /// Every event before this revision was sent.
-    next: Revision,
+    next_revision: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
-    consumed: u32,
-    /// If revision `next` arrives in parts, the parts received so far. They are held back even if the client
+    consumed_bytes: u32,
+    /// If `next_revision` arrives in parts, the parts received so far. They are held back even if the client
     /// accepts fragments: clients expect no message of another watch between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
-    fragments: bool,
+    wants_fragments: bool,
     /// The member's revision when the gateway asked the member for this watch's progress. `None` once the member has
     /// answered.
-    progress_requested_at: Option<Revision>,
+    progress_target: Option<Revision>,
     /// Whether to send the client a progress notification when the member reports this watch's progress.
     is_notification_due: bool,
 }
@@ -74,17 +74,19 @@ struct StreamWatch {
 struct WatchStream<'c> {
     call: &'c Call,
     watches: BTreeMap<i64, StreamWatch>,
-    tags: BTreeMap<RequestId, i64>,
+    id_by_tag: BTreeMap<RequestId, i64>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
-    ended: BTreeSet<i64>,
+    ended_watches: BTreeSet<i64>,
     /// Where the search for the next automatically assigned watch id starts.
-    last: i64,
-    /// The last read of the current revision: how many messages had arrived before it, and its result.
-    current: (u64, Revision),
+    next_auto_id: i64,
+    /// The result of the last read of the current revision.
+    cached_revision: Revision,
+    /// Number of messages that had arrived before that read.
+    messages_before_read: u64,
     /// Number of messages handled.
-    handled: u64,
+    handled_count: u64,
     /// While a client's progress request is unanswered: the watches whose progress is not known yet.
-    awaited: Option<BTreeSet<i64>>,
+    pending_progress: Option<BTreeSet<i64>>,
     /// When to send progress notifications.
     notify_at: Option<Time>,
     /// When to reopen watches.
@@ -95,12 +97,13 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
     let mut stream = WatchStream {
         call,
         watches: BTreeMap::new(),
-        tags: BTreeMap::new(),
-        ended: BTreeSet::new(),
-        last: 0,
-        current: (0, Revision(0)),
-        handled: 0,
-        awaited: None,
+        id_by_tag: BTreeMap::new(),
+        ended_watches: BTreeSet::new(),
+        next_auto_id: 0,
+        cached_revision: Revision(0),
+        messages_before_read: 0,
+        handled_count: 0,
+        pending_progress: None,
         notify_at: None,
         retry_at: None,
     };
@@ -120,7 +123,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
 
 impl WatchStream<'_> {
     async fn handle(&mut self, request: WatchRequest) {
-        self.handled += 1;
+        self.handled_count += 1;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
@@ -130,14 +133,14 @@ impl WatchStream<'_> {
     }
 
     async fn cancel(&mut self, id: i64) {
-        if self.remove_watch(id) || self.ended.remove(&id) {
+        if self.remove_watch(id) || self.ended_watches.remove(&id) {
             self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.response() }).await;
             self.report_progress().await;
         }
     }
 
     fn is_id_in_use(&self, id: i64) -> bool {
-        self.watches.contains_key(&id) || self.ended.contains(&id)
+        self.watches.contains_key(&id) || self.ended_watches.contains(&id)
     }
 
     /// An empty response with the revision of this member.
@@ -147,7 +150,7 @@ impl WatchStream<'_> {
 
     async fn create(&mut self, create: WatchCreateRequest) {
         let id = match create.watch_id {
-            0 => (self.last..).find(|id| !self.is_id_in_use(*id)).expect("there are enough numbers"),
+            0 => (self.next_auto_id..).find(|id| !self.is_id_in_use(*id)).expect("some id is free"),
             id => id,
         };
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
@@ -175,21 +178,21 @@ impl WatchStream<'_> {
         let (no_puts, no_deletes) = (has_filter(FilterType::Noput), has_filter(FilterType::Nodelete));
         let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
         if create.watch_id == 0 {
-            self.last = id + 1;
+            self.next_auto_id = id + 1;
         }
         self.call.send(&WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await;
         let watch = StreamWatch {
             tag: None,
             reopen_at: Time::ZERO,
-            backoff: RETRY_AFTER,
+            backoff: RETRY_DELAY,
             payload: watch.to_bytes(),
-            start,
-            next: start,
-            consumed: 0,
+            start_revision: start,
+            next_revision: start,
+            consumed_bytes: 0,
             parts: Vec::new(),
             wants_progress: create.progress_notify,
-            fragments: create.fragment,
-            progress_requested_at: None,
+            wants_fragments: create.fragment,
+            progress_target: None,
             is_notification_due: false,
         };
         self.watches.insert(id, watch);
@@ -203,78 +206,78 @@ impl WatchStream<'_> {
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
     /// read.
     async fn current_revision(&mut self) -> Revision {
-        if self.current.0 < self.handled {
-            let received = self.call.received();
+        if self.messages_before_read < self.handled_count {
+            let received = self.call.received_count();
             // An error would end all watches of the stream, so the read is retried.
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
-                    Err(_) => self.call.sleep(RETRY_AFTER).await,
+                    Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };
-            self.current = (received, revision);
+            (self.messages_before_read, self.cached_revision) = (received, revision);
         }
-        self.current.1
+        self.cached_revision
     }
 
     /// Opens a watch at the member, from its next revision.
     fn open(&mut self, id: i64) {
-        let watch = self.watches.get_mut(&id).expect("only a watch is opened");
-        let tag = self.call.watch(watch.payload.clone(), watch.next, CREDIT);
-        (watch.tag, watch.consumed) = (Some(tag), 0);
-        self.tags.insert(tag, id);
+        let watch = self.watches.get_mut(&id).expect("the watch exists");
+        let tag = self.call.watch(watch.payload.clone(), watch.next_revision, CREDIT_BYTES);
+        (watch.tag, watch.consumed_bytes) = (Some(tag), 0);
+        self.id_by_tag.insert(tag, id);
     }
 
     fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
-            self.tags.remove(&tag);
+            self.id_by_tag.remove(&tag);
             self.call.unwatch(tag);
         }
-        if let Some(awaited) = &mut self.awaited {
-            awaited.remove(&id);
+        if let Some(pending_progress) = &mut self.pending_progress {
+            pending_progress.remove(&id);
         }
         true
     }
 
     /// Sends events to the client, and a progress notification if one is due.
     async fn forward_events(&mut self, tag: RequestId, next: Revision, payload: &Bytes) {
-        let Some(id) = self.tags.get(&tag).copied() else { return };
-        let watch = self.watches.get_mut(&id).expect("its tag is known");
+        let Some(id) = self.id_by_tag.get(&tag).copied() else { return };
+        let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");
         // Every event before `next` is in this response or in earlier ones.
         let header = self.call.header(Revision(next.0 - 1));
         let base = WatchResponse { header, watch_id: id, ..Default::default() };
         if !payload.is_empty() {
-            self.call.hold(payload.len());
+            self.call.charge_memory(payload.len());
             watch.parts.push(payload.clone());
         }
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.reply_max() {
-            let (revision, limit) = (watch.next, self.call.reply_max() >> 20);
+            let (revision, limit) = (watch.next_revision, self.call.reply_max() >> 20);
             let cancel_reason =
                 format!("the events of revision {revision} have more than {limit} MiB; watch it without prev_kv");
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
-        if next > watch.next {
-            send_events(self.call, &base, &watch.take_parts(self.call), watch.fragments).await;
+        if next > watch.next_revision {
+            send_events(self.call, &base, &watch.take_parts(self.call), watch.wants_fragments).await;
         }
-        (watch.next, watch.backoff) = (next, RETRY_AFTER);
-        watch.consumed += payload.len() as u32;
-        if watch.consumed >= CREDIT / 2 {
-            self.call.add_credit(tag, std::mem::take(&mut watch.consumed));
+        (watch.next_revision, watch.backoff) = (next, RETRY_DELAY);
+        watch.consumed_bytes += payload.len() as u32;
+        if watch.consumed_bytes >= CREDIT_BYTES / 2 {
+            self.call.add_credit(tag, std::mem::take(&mut watch.consumed_bytes));
         }
-        let Some(progress_requested_at) = watch.progress_requested_at else { return };
-        if next <= progress_requested_at {
+        let Some(progress_target) = watch.progress_target else { return };
+        if next <= progress_target {
             // The member has not caught up yet. Ask again, because without a request it sends nothing unless it finds
             // events.
             return self.call.add_credit(tag, 0);
         }
-        watch.progress_requested_at = None;
+        watch.progress_target = None;
         if std::mem::take(&mut watch.is_notification_due) && payload.is_empty() {
             self.call.send(&base).await;
         }
-        if let Some(awaited) = &mut self.awaited {
-            awaited.remove(&id);
+        if let Some(pending_progress) = &mut self.pending_progress {
+            pending_progress.remove(&id);
             self.report_progress().await;
         }
     }
@@ -282,8 +285,8 @@ impl WatchStream<'_> {
     /// Handles the end of a watch at the member. Reopens it with backoff, unless it is compacted or invalid, or the
     /// member is overloaded.
     async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
-        let Some(id) = self.tags.remove(&tag) else { return };
-        let watch = self.watches.get_mut(&id).expect("its tag is known");
+        let Some(id) = self.id_by_tag.remove(&tag) else { return };
+        let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");
         watch.tag = None;
         watch.take_parts(self.call);
         let with_reason = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
@@ -298,7 +301,7 @@ impl WatchStream<'_> {
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
-                watch.backoff = Span((2 * watch.backoff.0).min(RETRY_MAX.0));
+                watch.backoff = Span((2 * watch.backoff.0).min(BACKOFF_MAX.0));
                 self.retry_at = Some(self.retry_at.map_or(watch.reopen_at, |other| other.min(watch.reopen_at)));
                 return;
             }
@@ -314,10 +317,10 @@ impl WatchStream<'_> {
     /// Ends a watch that its client has not canceled.
     async fn end(&mut self, final_response: WatchResponse) {
         self.remove_watch(final_response.watch_id);
-        if self.ended.len() == ENDED_MAX {
-            self.ended.pop_first();
+        if self.ended_watches.len() == ENDED_WATCHES_MAX {
+            self.ended_watches.pop_first();
         }
-        self.ended.insert(final_response.watch_id);
+        self.ended_watches.insert(final_response.watch_id);
         self.call.send(&WatchResponse { canceled: true, ..final_response }).await;
         self.report_progress().await;
     }
@@ -333,7 +336,7 @@ impl WatchStream<'_> {
             due.into_iter().for_each(|(_, id)| self.open(id));
         }
         if self.notify_at.is_some_and(|time| time <= now) {
-            let revision = self.call.member(|member| member.status.revision);
+            let revision = self.call.with_member(|member| member.status.revision);
             let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
             self.notify_at = notified.peek().is_some().then_some(now + PROGRESS_INTERVAL);
             for watch in notified.filter(|watch| !watch.starts_in_future(revision)) {
@@ -348,32 +351,34 @@ impl WatchStream<'_> {
     /// Handles a progress request for the whole stream. The answer has the watch id -1, and comes when the progress of
     /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
-        let revision = self.call.member(|member| member.status.revision);
+        let revision = self.call.with_member(|member| member.status.revision);
         if self.watches.values().any(|watch| watch.starts_in_future(revision)) {
             return;
         }
         self.watches.values_mut().for_each(|watch| watch.request_progress(self.call, revision));
-        self.awaited = Some(self.watches.keys().copied().collect());
+        self.pending_progress = Some(self.watches.keys().copied().collect());
         self.report_progress().await;
     }
 
     /// Adds a new watch to the client's unanswered progress request, if there is one.
     fn add_to_progress_request(&mut self, id: i64) {
-        let revision = self.call.member(|member| member.status.revision);
-        let (Some(awaited), Some(watch)) = (&mut self.awaited, self.watches.get_mut(&id)) else { return };
+        let revision = self.call.with_member(|member| member.status.revision);
+        let (Some(pending_progress), Some(watch)) = (&mut self.pending_progress, self.watches.get_mut(&id)) else {
+            return;
+        };
         if watch.starts_in_future(revision) {
-            self.awaited = None;
+            self.pending_progress = None;
         } else {
-            awaited.insert(id);
+            pending_progress.insert(id);
             watch.request_progress(self.call, revision);
         }
     }
 
     async fn report_progress(&mut self) {
-        if self.awaited.take_if(|awaited| awaited.is_empty()).is_none() {
+        if self.pending_progress.take_if(|pending_progress| pending_progress.is_empty()).is_none() {
             return;
         }
-        let reached = self.watches.values().map(|watch| Revision(watch.next.0 - 1)).min();
+        let reached = self.watches.values().map(|watch| Revision(watch.next_revision.0 - 1)).min();
         let header = match reached {
             Some(revision) => self.call.header(revision),
             None => self.response().header,
@@ -384,29 +389,29 @@ impl WatchStream<'_> {
 
 impl StreamWatch {
     fn starts_in_future(&self, revision: Revision) -> bool {
-        self.start > revision.next()
+        self.start_revision > revision.next()
     }
 
     fn take_parts(&mut self, call: &Call) -> Vec<Bytes> {
-        call.release(self.parts.iter().map(Bytes::len).sum());
+        call.release_memory(self.parts.iter().map(Bytes::len).sum());
         std::mem::take(&mut self.parts)
     }
 
     /// Asks the member for the progress of this watch. If the watch is closed, the first response after reopening
     /// reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
-        self.progress_requested_at = Some(revision);
+        self.progress_target = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
     }
 }
 
 /// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.
-async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], fragments: bool) {
+async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], wants_fragments: bool) {
     let (mut events, mut size) = (Vec::new(), 0);
     for payload in payloads {
         for event in List::<Event<'_>>::new(payload).items() {
             let event = event_of(payload, &event);
-            if fragments && size >= FRAGMENT_BYTES {
+            if wants_fragments && size >= FRAGMENT_BYTES {
                 call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
                 size = 0;
             }

@@ -4,7 +4,7 @@
 //! so the pool grows with the load. When the pool is exhausted, requests are refused. Urgent requests have a session of
 //! their own, so that leases are kept alive and health checks answered under any load.
 //!
-//! Watches and requests about the member itself need no session. They use the [`DIRECT`] connection.
+//! Watches and requests about the member itself need no session. They use the [`DIRECT_CONNECTION`].
 
 mod session;
 
@@ -18,14 +18,14 @@ use iosdb_core::{
 use session::{Outbox, Session};
 
 /// The connection for requests without a session.
-pub(crate) const DIRECT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
+pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that an id identifies its session.
 const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
 const REQUESTS_PER_SESSION: usize = 64;
 /// Maximum number of sessions, not counting the one for urgent requests.
 const SESSIONS_MAX: usize = 64;
 /// The index of the session for urgent requests.
-const URGENT: usize = 0;
+const URGENT_SESSION: usize = 0;
 
 /// A read or write of the store.
 pub(crate) struct StoreRequest {
@@ -62,9 +62,9 @@ impl Sessions {
         }
     }
 
-    /// Sends a request on the [`DIRECT`] connection, without retries.
+    /// Sends a request on the [`DIRECT_CONNECTION`], without retries.
     pub fn send(&mut self, request: ClientRequest) {
-        self.outbox.inputs.push(Input::Client { connection: DIRECT, request });
+        self.outbox.inputs.push(Input::Client { connection: DIRECT_CONNECTION, request });
     }
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
@@ -72,12 +72,12 @@ impl Sessions {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         // Use the first session with room, so that a low load needs few sessions.
         let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
-        let Some(index) = (if is_urgent { Some(URGENT) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
+        let Some(index) = (if is_urgent { Some(URGENT_SESSION) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
             let why = WhyNotDone::QueueFull { limit: REQUESTS_PER_SESSION * SESSIONS_MAX };
             return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
         for new_index in self.pool.len() as u64..=index as u64 {
-            let connection = ConnectionId(DIRECT.0 + (new_index + 1) * CONNECTIONS_PER_SESSION);
+            let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTIONS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
         let is_urgent = iosdb_store::is_refresh(&payload);
@@ -94,16 +94,16 @@ impl Sessions {
     }
 
     /// The node has closed a connection.
-    pub fn closed(&mut self, now: Time, connection: ConnectionId) {
+    pub fn handle_close(&mut self, now: Time, connection: ConnectionId) {
         if let Some(index) = self.index_of(connection) {
-            self.pool[index].closed(now, &mut self.outbox);
+            self.pool[index].handle_close(now, &mut self.outbox);
         }
     }
 
     /// The index of the session that currently uses `connection`. A late response on an earlier connection must be
     /// discarded.
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
-        let index = (connection.0.checked_sub(DIRECT.0)? / CONNECTIONS_PER_SESSION).checked_sub(1)? as usize;
+        let index = (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTIONS_PER_SESSION).checked_sub(1)? as usize;
         self.pool.get(index)?.uses(connection).then_some(index)
     }
 
@@ -173,7 +173,7 @@ mod tests {
         sessions.submit(Time(2), RequestId(9), read(false));
         let (first, tag) = sent_read(&mut sessions);
         let response = || ClientResponse::Read { tag, revision: Revision(7), payload: Bytes::new() };
-        sessions.closed(Time(3), first);
+        sessions.handle_close(Time(3), first);
         sessions.receive(Time(4), first, response());
         assert_eq!(sessions.next_outcome(), None);
 

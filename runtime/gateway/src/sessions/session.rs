@@ -9,14 +9,14 @@ use crate::ids::RequestId;
 use iosdb_core::{
     ClusterId, ConnectionId, Input, NodeId, Time,
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, Outcome},
-    message::{Body, ClientRequest, ClientResponse, ClusterFacts},
+    message::{Body, ClientRequest, ClientResponse, ClusterInfo},
 };
 use std::collections::{BTreeMap, VecDeque};
 
 /// The client's only endpoint.
 const NODE: EndpointId = EndpointId(0);
 /// A placeholder for the client's cluster. It is never compared with a real one.
-const CLUSTER: ClusterFacts = ClusterFacts { id: ClusterId(0), members: 1, quorum: 1 };
+const CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(0), members: 1, quorum: 1 };
 
 /// The outputs of all sessions.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ impl Session {
     }
 
     /// The node has closed the connection.
-    pub fn closed(&mut self, now: Time, outbox: &mut Outbox) {
+    pub fn handle_close(&mut self, now: Time, outbox: &mut Outbox) {
         self.drop_connection();
         self.step(now, ClientInput::Disconnected { endpoint: NODE }, outbox);
     }
@@ -90,7 +90,7 @@ impl Session {
                 self.inputs.push_back(ClientInput::Connected { endpoint });
             }
             ClientOutput::Disconnect { .. } => {
-                outbox.inputs.extend(self.is_connected.then_some(Input::Gone { connection }));
+                outbox.inputs.extend(self.is_connected.then_some(Input::ClientClosed { connection }));
                 self.drop_connection();
             }
             ClientOutput::Send { endpoint, request: ClientRequest { tag, body: Body::Members, .. } } => {
@@ -109,7 +109,7 @@ impl Session {
             ClientOutput::Learned { .. }
             | ClientOutput::Events { .. }
             | ClientOutput::WatchEnded { .. }
-            | ClientOutput::Closed => unreachable!("it learns no members, has no watches, and is never closed"),
+            | ClientOutput::Closed => unreachable!("a session learns no members, has no watches, and is never closed"),
         }
     }
 }

@@ -8,16 +8,16 @@ use iosdb_core::{Caller, ConnectionId, Span, client::ExecutionMode, message::Bod
 use iosdb_store::{Operation, encode_list};
 use prost::Message;
 
-const OTHER: ConnectionId = ConnectionId(8);
+const OTHER_CONNECTION: ConnectionId = ConnectionId(8);
 
 fn caller(address: &str, user: &str) -> Caller {
-    Caller::at(address.parse().unwrap()).with_user(user).unwrap()
+    Caller::from_address(address.parse().unwrap()).with_user(user).unwrap()
 }
 
 fn post(world: &mut World, path: &str, user_agent: &str) {
     let body = r#"{"key": "YQ=="}"#;
     let head = format!("Host: h\r\nUser-Agent: {user_agent}\r\nContent-Length: {}", body.len());
-    world.gateway.receive(OTHER, format!("POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes());
+    world.gateway.receive(OTHER_CONNECTION, format!("POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes());
     world.run();
 }
 
@@ -32,8 +32,8 @@ fn writes_of_one_session_keep_their_callers() {
     let mut world = World::new();
     let (alice, bob) = (caller("10.0.0.1:1000", "alice"), caller("[::2]:2000", "bob"));
     world.gateway.set_caller(CONNECTION, alice.clone());
-    world.gateway.connect(OTHER);
-    world.gateway.set_caller(OTHER, bob.clone());
+    world.gateway.connect(OTHER_CONNECTION);
+    world.gateway.set_caller(OTHER_CONNECTION, bob.clone());
     let put = PutRequest { key: bytes("a"), ..Default::default() };
     call(&mut world, "/etcdserverpb.KV/Put", &[("user-agent", "grpc-go/1.71")], &put);
     post(&mut world, "/v3/kv/put", "curl/8");

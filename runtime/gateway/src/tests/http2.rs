@@ -90,7 +90,7 @@ impl Http2Client {
         text
     }
 
-    fn ask(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
+    fn round_trip(&mut self, line: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
         let response = self.send(line, headers, body);
         let mut response = self.head(response);
         (response.status().as_u16(), self.read(response.body_mut()))
@@ -113,12 +113,12 @@ const PUT: &str = r#"{"key": "YQ==", "value": "MQ=="}"#;
 #[test]
 fn json_requests_get_the_right_http_status() {
     let mut client = Http2Client::new();
-    let (status, body) = client.ask("POST /v3/kv/put", &[], PUT);
+    let (status, body) = client.round_trip("POST /v3/kv/put", &[], PUT);
     assert!(status == 200 && body.contains(r#""revision":"2""#), "{status} {body}");
-    assert_eq!(client.ask("POST /v3/kv/put", &[], "{}").0, 400);
-    assert_eq!(client.ask("POST /v3/kv/nothing", &[], "{}").0, 404);
-    assert_eq!(client.ask("GET /v3/kv/put", &[], "").0, 405);
-    assert_eq!(client.ask("POST /v3/kv/put", &[], &" ".repeat((3 << 20) + 1)).0, 413);
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[], "{}").0, 400);
+    assert_eq!(client.round_trip("POST /v3/kv/nothing", &[], "{}").0, 404);
+    assert_eq!(client.round_trip("GET /v3/kv/put", &[], "").0, 405);
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[], &" ".repeat((3 << 20) + 1)).0, 413);
     assert_eq!(client.world.store.revision().0, 2);
     assert_eq!(client.world.gateway.responses().values().sum::<u64>(), 5);
 }
@@ -174,15 +174,15 @@ fn truncated_request_is_not_served() {
 fn driver_requests_are_limited_per_connection() {
     let mut client = Http2Client::new();
     let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
-    assert_eq!(client.ask("POST /v3/kv/put", &[], PUT).0, 200, "calls bypass the driver's queue");
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[], PUT).0, 200, "calls bypass the driver's queue");
     assert_eq!([(); 4].map(|()| client.refuse_requests()), [32, 32, 6, 0]);
 }
 
 #[test]
 fn browser_origin_is_checked_over_http2() {
     let mut client = Http2Client::new();
-    assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://10.0.0.1:2379")], PUT).0, 200);
-    assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://evil.example")], PUT).0, 403);
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[("origin", "https://10.0.0.1:2379")], PUT).0, 200);
+    assert_eq!(client.round_trip("POST /v3/kv/put", &[("origin", "https://evil.example")], PUT).0, 403);
 }
 
 #[test]
@@ -194,5 +194,5 @@ fn headers_and_streams_count_as_memory() {
     let _request = client.begin("POST /metrics", &[("a", "b"); 100], "");
     client.run();
     assert!(client.world.gateway.memory() >= 16 << 10);
-    assert_eq!(client.ask("GET /metrics", &[("a", "b"); 101], "").0, 431);
+    assert_eq!(client.round_trip("GET /metrics", &[("a", "b"); 101], "").0, 431);
 }

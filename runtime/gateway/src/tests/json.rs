@@ -76,7 +76,7 @@ fn numbers_are_strings_and_zeros_are_left_out() {
 }
 
 #[test]
-fn requests_may_have_numbers_names_in_camel_case_and_unknown_fields() {
+fn requests_accept_json_numbers_camel_case_and_unknown_fields() {
     let mut client = JsonClient::new();
     client.call("/v3/kv/put", &json!({"key": "YQ=="}));
     client.call("/v3/kv/put", &json!({"key": "Yg=="}));

@@ -65,7 +65,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
     put(&mut world, "a", MIB / 2);
     // This client's flow control windows allow any amount of data, but it reads nothing.
     world.client = Client::with_windows("http://h:2379", 1 << 30, 1 << 30);
-    world.limit(Limits::default());
+    world.set_limits(Limits::default());
     let calls = (0..40).map(|_| {
         let mut call = world.open("/etcdserverpb.KV/Range", &[]);
         call.send(&RangeRequest { key: bytes("a"), ..Default::default() });
@@ -106,10 +106,10 @@ fn ping_flood_meets_backpressure() {
 #[test]
 fn oversized_reply_fails_only_its_call() {
     let mut world = World::new();
-    world.limit(Limits { reply: 2 * MIB, ..Limits::default() });
+    world.set_limits(Limits { reply_bytes_max: 2 * MIB, ..Limits::default() });
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
-    let too_long = "the reply has more than 2 MiB; read fewer keys at once, by a limit";
+    let too_long = "the reply has more than 2 MiB; set a limit to read fewer keys at once";
     assert_eq!(world.range(&range("\0")), failure(Code::ResourceExhausted, too_long));
     assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
     let operation = |_| RequestOp { request: Some(Request::RequestRange(range("2"))) };

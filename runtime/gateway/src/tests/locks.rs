@@ -54,7 +54,7 @@ fn lock_is_granted_in_queue_order() {
 fn cancelled_lock_does_not_release_its_retry() {
     for times_out in [false, true] {
         let mut world = world();
-        world.stalled = Some(Vec::new());
+        world.stalled_requests = Some(Vec::new());
         let mut cancelled = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         if times_out {
             world.wait(Span::secs(7));
@@ -62,7 +62,7 @@ fn cancelled_lock_does_not_release_its_retry() {
         cancelled.sender.send_reset(h2::Reason::CANCEL);
         world.run();
         let mut retry = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
-        world.release();
+        world.resume_requests();
         assert_eq!(retry.next::<LockResponse>(&mut world).unwrap().key, "m/a");
         assert_eq!(world.member().status.revision.0, 2, "the key was written once, and not deleted");
         queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
@@ -177,10 +177,10 @@ fn waiter_keeps_its_position_through_an_outage() {
     let mut world = world();
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
-    world.stalled = Some(Vec::new());
+    world.stalled_requests = Some(Vec::new());
     world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
     world.wait(Span::secs(10));
     assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));
-    world.release();
+    world.resume_requests();
     assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/b");
 }

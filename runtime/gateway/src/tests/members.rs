@@ -58,7 +58,7 @@ fn member_list_has_client_urls() {
     let listed: MemberListResponse = World::new().call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
     let names_and_urls: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
     assert_eq!(names_and_urls[0], ("n0", &vec!["http://h0:2379".to_owned()]));
-    assert_eq!(names_and_urls[2], ("n2", &vec!["http://h2:2".to_owned()]), "it has only a client address");
+    assert_eq!(names_and_urls[2], ("n2", &vec!["http://h2:2".to_owned()]), "n2 has only a client address");
     assert_eq!(ids(&listed.members), "1234?");
 }
 

@@ -17,14 +17,14 @@ use crate::{
     Code, Gateway, Limits, MemberStatus,
     client::{self, CallError},
     messages::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse},
-    sessions::DIRECT,
+    sessions::DIRECT_CONNECTION,
 };
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, View,
     journal::SnapshotSeal,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, Role, Status},
-    service::{Access, Applied, EventCursor, Service},
+    service::{Access, ApplyContext, EventCursor, Service},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
@@ -37,10 +37,10 @@ use std::{
 const CONNECTION: ConnectionId = ConnectionId(7);
 
 /// A watch at the member: its request, and the next revision.
-struct Watched {
+struct OpenWatch {
     payload: Bytes,
     next: EventCursor,
-    is_asked: bool,
+    has_credit: bool,
 }
 
 struct World {
@@ -51,9 +51,9 @@ struct World {
     role: Role,
     roster: Roster,
     /// While this is `Some`, store requests are held here instead of being executed.
-    pub stalled: Option<Vec<(ConnectionId, ClientRequest)>>,
-    watches: BTreeMap<u64, Watched>,
-    snapshots_asked: u32,
+    pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
+    watches: BTreeMap<u64, OpenWatch>,
+    snapshot_requests: u32,
     applied: u64,
     /// Everything that the node has received.
     requests: Vec<(ConnectionId, ClientRequest)>,
@@ -61,7 +61,7 @@ struct World {
     checks_readiness: bool,
     client: client::Client,
     /// The gateway gets the client's bytes in pieces of at most this size.
-    pub piece: usize,
+    pub piece_bytes_max: usize,
 }
 
 /// The code and the text of a failed call.
@@ -78,14 +78,14 @@ impl World {
             leader: Some(NodeId(1)),
             role: Role::Follower,
             roster: members::roster(),
-            stalled: None,
+            stalled_requests: None,
             watches: BTreeMap::new(),
-            snapshots_asked: 0,
+            snapshot_requests: 0,
             applied: 0,
             requests: Vec::new(),
             checks_readiness: false,
             client: client::Client::new("http://h:2379"),
-            piece: usize::MAX,
+            piece_bytes_max: usize::MAX,
         }
     }
 
@@ -111,7 +111,7 @@ impl World {
         };
         MemberStatus {
             status,
-            oldest: self.store.oldest(),
+            oldest_revision: self.store.oldest(),
             usage: self.store.usage(),
             storage: Default::default(),
             unix_ns: 1_782_000_000_000_000_000,
@@ -123,9 +123,9 @@ impl World {
         loop {
             let _ = self.client.advance();
             let sent = self.client.take_output();
-            sent.chunks(self.piece).for_each(|piece| {
+            sent.chunks(self.piece_bytes_max).for_each(|piece| {
                 self.gateway.receive(CONNECTION, piece);
-                if self.piece < usize::MAX {
+                if self.piece_bytes_max < usize::MAX {
                     self.gateway.turn(self.now, self.member());
                 }
             });
@@ -142,7 +142,7 @@ impl World {
 
     fn wait(&mut self, span: Span) {
         // A session reconnects if its inquiries about a stalled request get no answer in time.
-        let (end, step) = (self.now + span, if self.stalled.is_some() { Span::millis(100) } else { span });
+        let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Span::millis(100) } else { span });
         while self.now < end {
             self.now = end.min(self.now + step);
             self.run();
@@ -177,9 +177,9 @@ impl World {
             ClientRequest { tag, body: Body::Suggest, .. } => ClientResponse::Done { tag },
             ClientRequest { body: Body::Write { .. }, .. }
             | ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }
-                if self.stalled.is_some() =>
+                if self.stalled_requests.is_some() =>
             {
-                return self.stalled.as_mut().expect("requests are stalled").push((connection, request));
+                return self.stalled_requests.as_mut().expect("requests are stalled").push((connection, request));
             }
             ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => match self
                 .execute(Access::Write, &payload)
@@ -198,11 +198,11 @@ impl World {
                 ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
-                self.watches.insert(tag, Watched { payload, next: from.into(), is_asked: true });
+                self.watches.insert(tag, OpenWatch { payload, next: from.into(), has_credit: true });
                 return;
             }
             ClientRequest { tag, body: Body::WatchCredit { .. }, .. } => match self.watches.get_mut(&tag) {
-                Some(watch) => return watch.is_asked = true,
+                Some(watch) => return watch.has_credit = true,
                 None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
             },
             ClientRequest { tag, body: Body::Unwatch, .. } => {
@@ -223,10 +223,10 @@ impl World {
             // A member needs some time to take a snapshot. The content is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
-                self.snapshots_asked += 1;
+                self.snapshot_requests += 1;
                 let seal = SnapshotSeal { index: above, state_hash: 7, block: 1000, length: 2500, checksum: 0 };
                 let taken = DurableSnapshot { seal, revision: self.store.revision() };
-                let snapshot = (self.snapshots_asked > 2).then_some(Box::new(taken));
+                let snapshot = (self.snapshot_requests > 2).then_some(Box::new(taken));
                 ClientResponse::Snapshot { tag, snapshot, written: 0 }
             }
             ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { seal, number }), .. } => {
@@ -255,8 +255,12 @@ impl World {
             Access::Read => self.store.query(payload, &mut reply),
             Access::Write => {
                 self.applied += 1;
-                let at =
-                    Applied { index: Index(self.applied), position: 0, log_time: self.now, caller: Default::default() };
+                let at = ApplyContext {
+                    index: Index(self.applied),
+                    position: 0,
+                    log_time: self.now,
+                    caller: Default::default(),
+                };
                 self.store.advance(&at);
                 self.store.apply(&at, payload, &mut reply);
             }
@@ -280,11 +284,11 @@ impl World {
         for (tag, watch) in &mut self.watches {
             let (from, mut events) = (watch.next, Vec::new());
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
-            if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.is_asked) {
+            if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.has_credit) {
                 let (from, next, payload) = (from.revision, watch.next.revision, events.into());
                 self.gateway.node_responded(
                     self.now,
-                    DIRECT,
+                    DIRECT_CONNECTION,
                     ClientResponse::Events { tag: *tag, from, next, payload },
                 );
                 has_sent_events = true;
@@ -295,7 +299,7 @@ impl World {
 
     /// Opens a call.
     fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> TestCall {
-        let call = self.client.open(path, headers).unwrap().expect("there is room for another call");
+        let call = self.client.open(path, headers).unwrap().expect("the stream limit is not reached");
         TestCall { call, end: None }
     }
 
@@ -316,14 +320,14 @@ impl World {
     }
 
     /// Executes the stalled requests, and stops stalling new ones.
-    fn release(&mut self) {
-        let stalled = self.stalled.take().expect("requests are stalled");
+    fn resume_requests(&mut self) {
+        let stalled = self.stalled_requests.take().expect("requests are stalled");
         stalled.into_iter().for_each(|(connection, request)| self.handle(connection, request));
         self.run();
     }
 
     /// Replaces the gateway with a new one that has these limits.
-    fn limit(&mut self, limits: Limits) {
+    fn set_limits(&mut self, limits: Limits) {
         self.gateway = Gateway::new("http", limits, 1);
         self.gateway.connect(CONNECTION);
     }

@@ -19,7 +19,7 @@ use std::io::Write;
 #[test]
 fn bytes_may_arrive_one_by_one() {
     let mut world = World::new();
-    world.piece = 1;
+    world.piece_bytes_max = 1;
     assert_eq!(world.put("a", "1"), 2);
     let value = "v".repeat(3000);
     assert_eq!(world.put("a", &value), 3);
@@ -67,7 +67,7 @@ fn garbage_closes_the_connection() {
 #[test]
 fn an_unknown_outcome_is_reported_as_a_timeout() {
     let mut world = World::new();
-    world.stalled = Some(Vec::new());
+    world.stalled_requests = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Put", &[]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     assert_eq!(call.next::<PutResponse>(&mut world), None);
@@ -99,7 +99,7 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
 #[test]
 fn sent_write_never_fails_with_no_leader() {
     let mut world = World::new();
-    world.stalled = Some(Vec::new());
+    world.stalled_requests = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Put", &[("hasleader", "true")]);
     call.send(&PutRequest { key: bytes("a"), ..Default::default() });
     world.run();
@@ -107,7 +107,7 @@ fn sent_write_never_fails_with_no_leader() {
     world.run();
     world.wait(Span::secs(4));
     assert_eq!((call.next::<PutResponse>(&mut world), call.failure()), (None, None));
-    world.release();
+    world.resume_requests();
     assert_eq!(call.next::<PutResponse>(&mut world).unwrap().header.unwrap().revision, 2);
 }
 
@@ -240,7 +240,7 @@ fn gzipped(message: &[u8]) -> Vec<u8> {
 fn compressed_and_plain_messages_keep_their_order() {
     for piece in [1, usize::MAX] {
         let mut world = World::new();
-        world.piece = piece;
+        world.piece_bytes_max = piece;
         let create = |watch_id| {
             let create = WatchCreateRequest { key: bytes("a"), watch_id, ..Default::default() };
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
@@ -262,7 +262,7 @@ fn bad_compressed_messages_are_refused() {
     for (encoding, message, code, expected_text) in [
         ("gzip", gzipped(&vec![0; (2 << 20) + 1]), Code::ResourceExhausted, "after decompression larger than max"),
         ("gzip", damaged, Code::Internal, "failed to decompress"),
-        ("gzip", gzipped(b"")[..9].to_vec(), Code::Internal, "ends within a message"),
+        ("gzip", gzipped(b"")[..9].to_vec(), Code::Internal, "ends in the middle of a message"),
         ("snappy", gzipped(b""), Code::Unimplemented, "not installed for grpc-encoding \"snappy\""),
     ] {
         let mut call = world.open("/etcdserverpb.KV/Put", &[("grpc-encoding", encoding)]);

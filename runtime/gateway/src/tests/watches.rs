@@ -10,7 +10,7 @@ use crate::{
         },
         mvccpb::event::EventType,
     },
-    sessions::DIRECT,
+    sessions::DIRECT_CONNECTION,
 };
 use iosdb_core::{
     Span,
@@ -87,10 +87,10 @@ fn delayed_creation_does_not_end_other_watches() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    world.stalled = Some(Vec::new());
+    world.stalled_requests = Some(Vec::new());
     create(&mut stream, watch("a", 0));
     world.run();
-    let (connection, read) = world.stalled.take().unwrap().pop().unwrap();
+    let (connection, read) = world.stalled_requests.take().unwrap().pop().unwrap();
     let refusal = Refusal::TooLarge { limit: 0, actual: 1 };
     world.gateway.node_responded(world.now, connection, ClientResponse::Refused { request: read.key(), refusal });
     assert_eq!((responses(&mut stream, &mut world), stream.failure()), (vec![], None));
@@ -112,7 +112,7 @@ fn refused_watch_is_reopened_with_backoff() {
             let refusal = refusal.clone();
             world.gateway.node_responded(
                 world.now,
-                DIRECT,
+                DIRECT_CONNECTION,
                 ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
             );
         });
@@ -274,7 +274,7 @@ fn large_revision_is_fragmented_only_on_request() {
 fn prev_kv_is_complete_or_the_watch_is_canceled() {
     for (reply, is_served) in [(16 << 20, true), (4 << 20, false)] {
         let mut world = World::new();
-        world.limit(crate::Limits { reply, ..Default::default() });
+        world.set_limits(crate::Limits { reply_bytes_max: reply, ..Default::default() });
         (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
         let mut stream = open(&mut world);
         create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });

@@ -41,7 +41,7 @@ pub(super) struct Certificate {
     key_algorithm: Vec<u8>,
     key: Vec<u8>,
     /// The part that the issuer has signed.
-    signed: Vec<u8>,
+    signed_part: Vec<u8>,
     signature_algorithm: Vec<u8>,
     signature: Vec<u8>,
     /// The certificate's DNS names and IP addresses, encoded.
@@ -56,7 +56,7 @@ pub(super) struct Certificate {
 #[derive(Clone, Copy)]
 struct Element<'a> {
     /// The whole encoded element, including its tag and length.
-    whole: &'a [u8],
+    encoded: &'a [u8],
     content: &'a [u8],
 }
 
@@ -64,8 +64,8 @@ struct Element<'a> {
 fn elements(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     let (mut reader, mut all) = (SliceReader::new(bytes).ok()?, Vec::new());
     while !reader.is_finished() {
-        let whole = reader.tlv_bytes().ok()?;
-        all.push(Element { whole, content: AnyRef::from_der(whole).ok()?.value() });
+        let encoded = reader.tlv_bytes().ok()?;
+        all.push(Element { encoded, content: AnyRef::from_der(encoded).ok()?.value() });
     }
     Some(all)
 }
@@ -81,8 +81,8 @@ fn bit_string_bytes(element: Element<'_>) -> Option<Vec<u8>> {
 }
 
 fn unix_seconds(time: Element<'_>) -> Option<u64> {
-    let utc = UtcTime::from_der(time.whole).map(|time| time.to_unix_duration());
-    let generalized = |_| GeneralizedTime::from_der(time.whole).map(|time| time.to_unix_duration());
+    let utc = UtcTime::from_der(time.encoded).map(|time| time.to_unix_duration());
+    let generalized = |_| GeneralizedTime::from_der(time.encoded).map(|time| time.to_unix_duration());
     Some(utc.or_else(generalized).ok()?.as_secs())
 }
 
@@ -94,9 +94,9 @@ pub(super) fn date(seconds: u64) -> String {
 impl Certificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
-        let [signed, signature_algorithm, signature] = fields(der)?[..] else { return None };
-        let all = elements(signed.content)?;
-        let is_version_1 = all.first()?.whole[0] != VERSION;
+        let [signed_part, signature_algorithm, signature] = fields(der)?[..] else { return None };
+        let all = elements(signed_part.content)?;
+        let is_version_1 = all.first()?.encoded[0] != VERSION;
         let [_serial, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
             all[usize::from(!is_version_1)..]
         else {
@@ -104,7 +104,7 @@ impl Certificate {
         };
         let [not_before, not_after] = elements(validity.content)?[..] else { return None };
         let [key_algorithm, key] = elements(key_info.content)?[..] else { return None };
-        if algorithm.whole != signature_algorithm.whole || (is_version_1 && !rest.is_empty()) {
+        if algorithm.encoded != signature_algorithm.encoded || (is_version_1 && !rest.is_empty()) {
             return None;
         }
         let mut certificate = Self {
@@ -114,15 +114,15 @@ impl Certificate {
             subject: subject.content.to_vec(),
             not_before: unix_seconds(not_before)?,
             not_after: unix_seconds(not_after)?,
-            key_info: key_info.whole.to_vec(),
+            key_info: key_info.encoded.to_vec(),
             key_algorithm: key_algorithm.content.to_vec(),
             key: bit_string_bytes(key)?,
-            signed: signed.whole.to_vec(),
+            signed_part: signed_part.encoded.to_vec(),
             signature_algorithm: algorithm.content.to_vec(),
             signature: bit_string_bytes(signature)?,
             ..Self::default()
         };
-        if let Some(extensions) = rest.iter().find(|field| field.whole[0] == EXTENSIONS) {
+        if let Some(extensions) = rest.iter().find(|field| field.encoded[0] == EXTENSIONS) {
             for extension in fields(extensions.content)? {
                 let [id, .., value] = elements(extension.content)?[..] else { return None };
                 certificate.read_extension(id.content, value.content)?;
@@ -134,10 +134,10 @@ impl Certificate {
     fn read_extension(&mut self, id: &[u8], value: &[u8]) -> Option<()> {
         match id {
             SUBJECT_ALT_NAME => {
-                let names = fields(value)?.into_iter().filter(|name| NAME_TAGS.contains(&name.whole[0]));
-                self.names = names.map(|name| name.whole.to_vec()).collect();
+                let names = fields(value)?.into_iter().filter(|name| NAME_TAGS.contains(&name.encoded[0]));
+                self.names = names.map(|name| name.encoded.to_vec()).collect();
             }
-            BASIC_CONSTRAINTS => self.is_ca = fields(value)?.first().is_some_and(|flag| flag.whole == TRUE),
+            BASIC_CONSTRAINTS => self.is_ca = fields(value)?.first().is_some_and(|flag| flag.encoded == TRUE),
             NAME_CONSTRAINTS => self.has_name_constraints = true,
             EXTENDED_KEY_USAGE => self.usages = Some(fields(value)?.iter().map(|id| id.content.to_vec()).collect()),
             _ => {}
@@ -167,7 +167,7 @@ impl Certificate {
     }
 
     /// Why the certificate is invalid at the Unix time `now`; `None` if it is valid.
-    pub fn invalid_at(&self, now: u64) -> Option<String> {
+    pub fn validity_error(&self, now: u64) -> Option<String> {
         if now < self.not_before {
             return Some(format!("is not valid before {}", date(self.not_before)));
         }
@@ -189,6 +189,6 @@ impl Certificate {
     /// Whether `issuer` has signed this certificate with one of the `algorithms`.
     pub fn is_signed_by(&self, issuer: &Self, algorithms: &[&'static dyn SignatureVerificationAlgorithm]) -> bool {
         let matching = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
-        self.issuer == issuer.subject && issuer.has_signed(&self.signed, &self.signature, matching.copied())
+        self.issuer == issuer.subject && issuer.has_signed(&self.signed_part, &self.signature, matching.copied())
     }
 }

@@ -34,23 +34,23 @@ use std::{
 use verify::Verifier;
 
 /// Maximum size of a file in bytes: twenty times the size of the bundle of all public certificate authorities.
-const FILE_MAX: u64 = 4 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Advice for a key or certificate that cannot be used, with an `openssl` command that issues a valid one.
-const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
+const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
     ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
     -addext basicConstraints=CA:false";
 /// The option to append to [`HOW_TO_ISSUE`] for a server certificate.
-const WITH_NAME: &str = " -addext subjectAltName=IP:ADDRESS";
+const SERVER_NAME_OPTION: &str = " -addext subjectAltName=IP:ADDRESS";
 
 /// The TLS files of a member, all in PEM format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// The certificate of this member for clients of etcd, in the format PEM, followed by those of intermediate
-    /// authorities. With it, the port for these clients speaks TLS and nothing else.
+    /// The certificate of this member for clients of etcd, in PEM format, followed by those of intermediate
+    /// authorities. With it, the port for these clients accepts only TLS.
     pub certificate: PathBuf,
-    /// The private key of `etcd_certificate`, in the format PEM.
+    /// The private key of `etcd_certificate`, in PEM format.
     pub key: PathBuf,
-    /// Certificates of authorities, in the format PEM. Clients of etcd then need a certificate issued by one of them.
+    /// Certificates of authorities, in PEM format. Clients of etcd then need a certificate issued by one of them.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -140,8 +140,10 @@ fn file_error(path: &Path, why: String) -> TlsFileError {
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     let mut text = Vec::new();
-    match File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut text)) {
-        Ok(length) if length as u64 > FILE_MAX => Err(file_error(path, format!("has more than {FILE_MAX} bytes"))),
+    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)) {
+        Ok(length) if length as u64 > FILE_BYTES_MAX => {
+            Err(file_error(path, format!("has more than {FILE_BYTES_MAX} bytes")))
+        }
         Ok(_) => Ok(text),
         Err(error) => Err(file_error(path, format!("cannot be read: {error}"))),
     }
@@ -159,17 +161,17 @@ fn identity(
         return Err(file_error(path, why));
     }
     let key = PrivateKeyDer::from_pem_slice(text)
-        .map_err(|error| file_error(path, format!("has no private key in the format PEM: {error}")))?;
+        .map_err(|error| file_error(path, format!("has no private key in PEM format: {error}")))?;
     let key = signing_key(key).ok_or_else(|| {
         let kinds = "RSA of 2048 to 4096 bits, P-256, P-384, P-521 and Ed25519";
         file_error(
             path,
-            format!("is damaged, or none of the supported keys, which are {kinds}. {HOW_TO_ISSUE}{WITH_NAME}"),
+            format!("is damaged or of an unsupported type. Supported: {kinds}. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"),
         )
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
         let why =
-            format!("does not fit the certificate {}: the first one there is for another key", certificate.display());
+            format!("does not fit the certificate {}: the first one in it is for another key", certificate.display());
         return Err(file_error(path, why));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
@@ -190,7 +192,7 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileErr
     let mut all = Vec::new();
     for der in CertificateDer::pem_slice_iter(text) {
         let der = der.map_err(|error| damaged(error.to_string()))?;
-        all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is no X.509", all.len() + 1)))?);
+        all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is not X.509", all.len() + 1)))?);
     }
-    if all.is_empty() { Err(file_error(path, "has no certificate in the format PEM".to_owned())) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(path, "has no certificate in PEM format".to_owned())) } else { Ok(all) }
 }

@@ -87,14 +87,14 @@ impl Certificates {
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-        started.map_err(|error| file_error(&certificate, format!("no thread can watch it: {error}")))?;
+        started.map_err(|error| file_error(&certificate, format!("cannot start the reload thread: {error}")))?;
         Ok(Self { needs_client_certificates, shared, _stop })
     }
 
     /// The security warning for a port that does not require client certificates. `None` if it requires them.
-    pub fn risk(&self) -> Option<&'static str> {
-        let risk = "encrypted, but without etcd_client_ca: anyone who reaches it may use it";
-        Some(risk).filter(|_| !self.needs_client_certificates)
+    pub fn security_warning(&self) -> Option<&'static str> {
+        let security_warning = "encrypted, but without etcd_client_ca: anyone who reaches it may use it";
+        Some(security_warning).filter(|_| !self.needs_client_certificates)
     }
 
     pub fn status(&self) -> TlsStatus {
@@ -122,7 +122,7 @@ pub(super) struct Reloader {
     files: TlsFiles,
     /// The host name or IP address that clients use for this member.
     host: Option<ServerName<'static>>,
-    in_use: Contents,
+    contents_in_use: Contents,
     loaded: LoadedFiles,
     last_read: Option<Result<Contents, TlsFileError>>,
     shared: Arc<Mutex<Shared>>,
@@ -130,31 +130,33 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// Loads the files. In this and the following methods, `unix` is the time in seconds since 1970.
-    pub fn new(files: TlsFiles, address: Option<&str>, unix: u64) -> Result<Self, TlsFileError> {
-        let in_use = files.read()?;
-        let loaded = files.load(&in_use)?;
+    /// Loads the files. In this and the following methods, `unix_seconds` is the time in seconds since 1970.
+    pub fn new(files: TlsFiles, address: Option<&str>, unix_seconds: u64) -> Result<Self, TlsFileError> {
+        let contents_in_use = files.read()?;
+        let loaded = files.load(&contents_in_use)?;
         let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
         let host = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
         let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status: TlsStatus::default() }));
         let failure_log = LogLimiter::default();
-        let reloader = Self { files, host, in_use, loaded, last_read: None, shared, failure_log };
-        reloader.publish(unix);
-        reloader.warn_of_defects(unix);
+        let reloader = Self { files, host, contents_in_use, loaded, last_read: None, shared, failure_log };
+        reloader.publish(unix_seconds);
+        reloader.warn_of_defects(unix_seconds);
         Ok(reloader)
     }
 
     /// Reads the files, and uses them if they have changed and are valid. Rejected files are checked again each time,
     /// because a certificate may have become valid.
-    pub fn refresh(&mut self, now: Time, unix: u64) {
+    pub fn refresh(&mut self, now: Time, unix_seconds: u64) {
         // An authority may have expired meanwhile.
-        self.publish(unix);
+        self.publish(unix_seconds);
         let read = self.files.read();
         if self.last_read.replace(read.clone()).as_ref() != Some(&read) {
             return;
         }
-        let error =
-            read.and_then(|contents| self.reload(contents, unix)).err().map(|file_error| file_error.to_string());
+        let error = read
+            .and_then(|contents| self.reload(contents, unix_seconds))
+            .err()
+            .map(|file_error| file_error.to_string());
         let mut shared = lock(&self.shared);
         shared.status.reload_failures += u64::from(error.is_some());
         let previous = std::mem::replace(&mut shared.status.reload_error, error.clone());
@@ -169,34 +171,34 @@ impl Reloader {
         }
     }
 
-    fn reload(&mut self, contents: Contents, unix: u64) -> Result<(), TlsFileError> {
-        if contents == self.in_use {
+    fn reload(&mut self, contents: Contents, unix_seconds: u64) -> Result<(), TlsFileError> {
+        if contents == self.contents_in_use {
             return Ok(());
         }
         let new = self.files.load(&contents)?;
-        self.check_renewal(&new, unix)?;
+        self.check_renewal(&new, unix_seconds)?;
         let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
         // These changes may be intended, so they only cause a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
-            tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use it fail");
+            tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use that name fail");
         }
         if self.loaded.trusts_own_issuer() && !new.trusts_own_issuer() {
             tracing::warn!(
                 %certificate,
-                "this member's certificate is no longer by an authority in etcd_client_ca; check that clients trust \
-                 its authority, and that theirs is in that file"
+                "this member's certificate is no longer issued by an authority in etcd_client_ca; check that clients \
+                 trust its issuer, and that their own issuer is in that file"
             );
         }
-        (self.in_use, self.loaded) = (contents, new);
-        self.publish(unix);
-        self.warn_of_defects(unix);
+        (self.contents_in_use, self.loaded) = (contents, new);
+        self.publish(unix_seconds);
+        self.warn_of_defects(unix_seconds);
         Ok(())
     }
 
     /// Shares the files in use, and their state, with the event loop.
-    fn publish(&self, unix: u64) {
-        let (defects, first_to_expire) = (self.defects(&self.loaded, unix), self.loaded.first_to_expire());
+    fn publish(&self, unix_seconds: u64) {
+        let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
         let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
         let Shared { config, status } = &mut *lock(&self.shared);
         *config = self.loaded.config.clone();
@@ -206,10 +208,10 @@ impl Reloader {
     }
 
     /// Rejects new files that are worse than those in use.
-    fn check_renewal(&self, new: &LoadedFiles, unix: u64) -> Result<(), TlsFileError> {
-        let old_defects = self.defects(&self.loaded, unix);
+    fn check_renewal(&self, new: &LoadedFiles, unix_seconds: u64) -> Result<(), TlsFileError> {
+        let old_defects = self.defects(&self.loaded, unix_seconds);
         if let Some((_, file_error)) =
-            self.defects(new, unix).into_iter().find(|(defect, _)| !old_defects.contains_key(defect))
+            self.defects(new, unix_seconds).into_iter().find(|(defect, _)| !old_defects.contains_key(defect))
         {
             return Err(file_error);
         }
@@ -217,9 +219,9 @@ impl Reloader {
         let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
         if !self.covers_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
         {
-            return refuse("has none of the names of the certificate in use. If that is meant, restart the member");
+            return refuse("has none of the names of the certificate in use. If that is intended, restart the member");
         }
-        let last = new.path().pop().expect("a path has the certificate itself");
+        let last = new.path().pop().expect("a path starts with the leaf certificate");
         if self.loaded.path()[1..].iter().any(|intermediate| intermediate.subject == last.issuer) {
             return refuse("lacks an intermediate certificate that the file in use has. Append it");
         }
@@ -232,21 +234,22 @@ impl Reloader {
         parsed_and_host.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
     }
 
-    fn defects(&self, loaded: &LoadedFiles, unix: u64) -> BTreeMap<Defect, TlsFileError> {
+    fn defects(&self, loaded: &LoadedFiles, unix_seconds: u64) -> BTreeMap<Defect, TlsFileError> {
         let (leaf, path) = (&loaded.chain[0], loaded.path());
-        let intermediate = path[1..].iter().find_map(|intermediate| intermediate.invalid_at(unix));
+        let intermediate = path[1..].iter().find_map(|intermediate| intermediate.validity_error(unix_seconds));
         let host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
         let certificate_defects = [
-            (Defect::Dates, leaf.invalid_at(unix)),
+            (Defect::Dates, leaf.validity_error(unix_seconds)),
             (Defect::IntermediateDates, intermediate.map(|why| format!("has an intermediate certificate that {why}"))),
             (Defect::Usage, (!leaf.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
-            (Defect::Name, host.map(|host| format!("does not name {}, this member's address", host.to_str()))),
+            (Defect::Name, host.map(|host| format!("does not cover {}, this member's address", host.to_str()))),
         ];
         let found = certificate_defects
             .into_iter()
             .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
         let mut defects: BTreeMap<_, _> = found.collect();
-        let is_usable = |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.invalid_at(unix).is_none();
+        let is_usable =
+            |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.validity_error(unix_seconds).is_none();
         if let Some(path) = self.files.client_ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
             let why = "has no certificate of an authority that is valid now".to_owned();
             defects.insert(Defect::NoAuthority, file_error(path, why));
@@ -254,8 +257,8 @@ impl Reloader {
         defects
     }
 
-    fn warn_of_defects(&self, unix: u64) {
-        for why in self.defects(&self.loaded, unix).into_values() {
+    fn warn_of_defects(&self, unix_seconds: u64) {
+        for why in self.defects(&self.loaded, unix_seconds).into_values() {
             tracing::warn!(%why, "clients may fail with the certificates in use");
         }
     }
@@ -277,7 +280,7 @@ impl LoadedFiles {
     }
 
     fn first_to_expire(&self) -> &Certificate {
-        self.path().into_iter().min_by_key(|cert| cert.not_after).expect("a path has the certificate itself")
+        self.path().into_iter().min_by_key(|cert| cert.not_after).expect("a path starts with the leaf certificate")
     }
 
     fn trusts_own_issuer(&self) -> bool {

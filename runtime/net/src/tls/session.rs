@@ -14,9 +14,9 @@ pub struct Session {
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not a probe that only opens the port.
-    has_begun: bool,
+    has_received_data: bool,
     /// The handshake failure was already reported. The other side may still send after that.
-    is_reported: bool,
+    is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
 }
@@ -31,7 +31,7 @@ impl Session {
     pub(super) fn new(mut connection: Connection) -> Self {
         // The owner of the pipe limits its output, so `rustls` needs no limit.
         connection.set_buffer_limit(None);
-        Self { connection, unsent: Vec::new(), has_begun: false, is_reported: false, failure: None }
+        Self { connection, unsent: Vec::new(), has_received_data: false, is_failure_reported: false, failure: None }
     }
 
     /// The protocol that both sides have agreed on in the handshake.
@@ -47,15 +47,16 @@ impl Session {
 
     /// Why the handshake has failed. Call it when the connection ends; it returns a failure only once.
     pub fn take_handshake_failure(&mut self) -> Option<String> {
-        let has_failed =
-            self.has_begun && self.connection.is_handshaking() && !std::mem::replace(&mut self.is_reported, true);
-        let why = "the client has not completed it. Check that it trusts this member's certificate";
+        let has_failed = self.has_received_data
+            && self.connection.is_handshaking()
+            && !std::mem::replace(&mut self.is_failure_reported, true);
+        let why = "the client has not completed the handshake. Check that it trusts this member's certificate";
         has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
     }
 
     /// Decrypts received bytes, and passes them to `consume`. After an error, the output has an alert for the peer.
     pub(crate) fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
-        self.has_begun = true;
+        self.has_received_data = true;
         while !bytes.is_empty() {
             // `rustls` reads nothing after the other side has closed the session.
             if self.connection.read_tls(&mut bytes).map_err(|error| error.to_string())? == 0 {
@@ -95,7 +96,7 @@ impl Session {
         self.encrypt();
         let mut output = Vec::new();
         while self.connection.wants_write() {
-            self.connection.write_tls(&mut output).expect("a vector takes everything");
+            self.connection.write_tls(&mut output).expect("writing to a vector cannot fail");
         }
         output
     }
@@ -105,7 +106,7 @@ impl Session {
     fn encrypt(&mut self) {
         if !self.connection.is_handshaking() {
             let plain = std::mem::take(&mut self.unsent);
-            self.connection.writer().write_all(&plain).expect("its buffer has no limit");
+            self.connection.writer().write_all(&plain).expect("the buffer of `rustls` has no limit");
         }
     }
 }
@@ -121,10 +122,10 @@ mod tests {
             .unwrap();
         let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
         let mut session = Session::client(Arc::new(config), "h").unwrap();
-        let is_reported = [(); 2].map(|()| {
+        let is_failure_reported = [(); 2].map(|()| {
             assert!(session.receive(b"this is no TLS", |_| {}).is_err());
             session.take_handshake_failure().is_some()
         });
-        assert_eq!(is_reported, [true, false]);
+        assert_eq!(is_failure_reported, [true, false]);
     }
 }

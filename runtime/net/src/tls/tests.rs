@@ -95,7 +95,7 @@ fn pipes_speak_tls_as_client_and_as_server() {
     let (mut poll, mut events, text) = (Poll::new().unwrap(), Events::with_capacity(8), vec![7; 100_000]);
     for (index, pipe) in pipes.iter_mut().enumerate() {
         pipe.register(poll.registry(), Token(index)).unwrap();
-        pipe.push(Encoded::Piece(&text));
+        pipe.push(Encoded::Contiguous(&text));
         assert_eq!(pipe.queued(), text.len(), "data that waits for the handshake counts as queued");
     }
     let mut received = [Vec::new(), Vec::new()];
@@ -105,7 +105,7 @@ fn pipes_speak_tls_as_client_and_as_server() {
         events.iter().for_each(|event| pipes[event.token().0].ready(event));
         for (pipe, received) in pipes.iter_mut().zip(&mut received) {
             let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::PipeError::Io);
-            pipe.read_share(None, &mut { usize::MAX }, &mut [0; 4096], take).unwrap();
+            pipe.read_with_budget(None, &mut { usize::MAX }, &mut [0; 4096], take).unwrap();
             pipe.flush(None).unwrap();
         }
     }
@@ -173,7 +173,7 @@ fn bad_files_do_not_replace_good_ones() {
         ),
         (|f| f.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)), "cert: is not valid before 2040-01-01"),
         (|f| f.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "serverAuth"),
-        (|f| f.renew(|params| params.subject_alt_names.clear()), "cert: does not name localhost"),
+        (|f| f.renew(|params| params.subject_alt_names.clear()), "cert: does not cover localhost"),
         (|f| fs::write(&f.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(), "key: does not fit"),
         (|f| fs::remove_file(&f.files.key).unwrap(), "key: cannot be read"),
         (|f| fs::write(&f.files.certificate, &f.authority.pem()[..200]).unwrap(), "cert: has a damaged certificate"),
@@ -253,9 +253,9 @@ fn errors_name_the_bad_file() {
     let files = TlsFiles { key: missing, ..fixture.files.clone() };
     assert!(error(files).starts_with("/nowhere/key: cannot be read: "));
     let files = TlsFiles { certificate: fixture.files.key.clone(), ..fixture.files.clone() };
-    assert!(error(files).ends_with("key: has no certificate in the format PEM"));
+    assert!(error(files).ends_with("key: has no certificate in PEM format"));
     let files = TlsFiles { key: other.files.key.clone(), ..fixture.files.clone() };
     assert!(error(files).contains("key: does not fit the certificate "));
     let files = TlsFiles { key: fixture.files.certificate.clone(), ..fixture.files.clone() };
-    assert!(error(files).contains("cert: has no private key in the format PEM"));
+    assert!(error(files).contains("cert: has no private key in PEM format"));
 }

@@ -5,7 +5,7 @@
 //!   its signature and its dates are all there is to check.
 
 use super::{
-    HOW_TO_ISSUE, WITH_NAME,
+    HOW_TO_ISSUE, SERVER_NAME_OPTION,
     certificate::{CLIENT_AUTH, Certificate, SERVER_AUTH},
     provider::provider,
 };
@@ -58,7 +58,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 
 /// Performs the checks of a certificate that do not involve its issuer.
 fn check_dates_and_usage(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
-    if let Some(why) = certificate.invalid_at(now.as_secs()) {
+    if let Some(why) = certificate.validity_error(now.as_secs()) {
         return refuse(why);
     }
     if !certificate.allows(usage) {
@@ -108,7 +108,7 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
             self.verify_version_1(&certificate).map(|()| ClientCertVerified::assertion())
         } else if certificate.is_ca {
             refuse(format_args!(
-                "is that of an authority (CA:true), and is not itself in etcd_client_ca. {HOW_TO_ISSUE}"
+                "belongs to an authority (CA:true), and is not itself in etcd_client_ca. {HOW_TO_ISSUE}"
             ))
         } else {
             self.standard.verify_client_cert(der, intermediates, now)
@@ -160,11 +160,11 @@ impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
         let certificate = parse(der)?;
         check_dates_and_usage(&certificate, SERVER_AUTH, now)?;
         if certificate.is_version_1 {
-            refuse(format_args!("has X.509 version 1, and so it names no host. {HOW_TO_ISSUE}{WITH_NAME}"))
+            refuse(format_args!("has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"))
         } else if self.is_trusted(&certificate) {
             verify_server_name(&ParsedCertificate::try_from(der)?, name).map(|()| ServerCertVerified::assertion())
         } else if certificate.is_ca {
-            refuse("is that of an authority (CA:true). To trust it, name its own file with --cacert")
+            refuse("belongs to an authority (CA:true). To trust it, pass its own file to --cacert")
         } else {
             self.standard.verify_server_cert(der, intermediates, name, ocsp, now)
         }
@@ -197,16 +197,16 @@ impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
 pub(super) fn explain(error: &Error) -> String {
     match error {
         Error::NoCertificatesPresented => {
-            "the client has sent no certificate. It needs one by an authority in etcd_client_ca".to_owned()
+            "the client has sent no certificate. It needs one issued by an authority in etcd_client_ca".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the client does not speak TLS. Its address for this member has to begin with https://".to_owned()
         }
         Error::AlertReceived(alert) => {
-            format!("the client has ended it with the alert {alert:?}. Check that it trusts this member's certificate")
+            format!("the client has sent the alert {alert:?}. Check that it trusts this member's certificate")
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "the certificate is by no authority in etcd_client_ca, or an intermediate certificate is missing".to_owned()
+            "the issuer is not in etcd_client_ca, or an intermediate certificate is missing".to_owned()
         }
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRefusal>() => {
             why.to_string()
@@ -218,7 +218,7 @@ pub(super) fn explain(error: &Error) -> String {
             "the certificate has a kind of key or signature that is not supported, such as SHA-1. {HOW_TO_ISSUE}"
         ),
         Error::InvalidCertificate(CertificateError::BadSignature) => format!(
-            "a signature is wrong: the certificate is by another authority of the same name, or an RSA key has fewer \
+            "a signature is wrong: the issuer is another authority of the same name, or an RSA key has fewer \
              than 2048 bits. {HOW_TO_ISSUE}"
         ),
         other => other.to_string(),

@@ -19,10 +19,10 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     }
     fixture.now = fixture.now + Span::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
-    assert_eq!(fixture.count(), 1, "only the idle keep-alive connection remains");
+    assert_eq!(fixture.connection_count(), 1, "only the idle keep-alive connection remains");
     fixture.now = fixture.now + Span::secs(60);
     assert!(fixture.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
-    assert!(fixture.count() == 0 && fixture.clients.deadline().is_none());
+    assert!(fixture.connection_count() == 0 && fixture.clients.deadline().is_none());
 }
 
 #[test]
@@ -33,26 +33,26 @@ fn a_refused_client_that_stays_connected_causes_no_work() {
     socket.write_all(&[0xff; 100]).unwrap();
     fixture.read_to_end(&mut socket);
     (0..3).for_each(|_| fixture.turn());
-    assert_eq!(fixture.count(), 1, "the client has time to close it");
+    assert_eq!(fixture.connection_count(), 1, "the client has time to close it");
     assert!(fixture.clients.deadline().is_some_and(|at| at > fixture.now));
     let mut events = Events::with_capacity(16);
     fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     assert!(events.is_empty(), "{events:?}");
     drop(socket);
     (0..3).for_each(|_| fixture.turn());
-    assert!(fixture.count() == 0, "the disconnect is noticed");
+    assert!(fixture.connection_count() == 0, "the disconnect is noticed");
 }
 
 /// Opens connections up to the limit, and sends `first_bytes` on each.
 fn fill_connections(fixture: &mut Fixture, first_bytes: &[u8]) -> Vec<TcpStream> {
     let mut sockets = Vec::new();
-    for count in fixture.count() + 1..=CONNECTIONS {
+    for count in fixture.connection_count() + 1..=CONNECTIONS {
         let mut socket = fixture.connect();
         socket.set_nonblocking(true).unwrap();
         socket.write_all(first_bytes).unwrap();
         sockets.push(socket);
         for _ in 0..POLLS_MAX {
-            if fixture.count() == count {
+            if fixture.connection_count() == count {
                 break;
             }
             fixture.turn();
@@ -143,7 +143,7 @@ fn a_client_that_sends_but_does_not_read_is_cut_off() {
         let _ = socket.write_all(b"G");
         (0..3).for_each(|_| fixture.turn());
     }
-    assert!(fixture.count() == 0);
+    assert!(fixture.connection_count() == 0);
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn disconnect_is_detected_under_backpressure() {
     assert!(fixture.clients.table.iter().all(|(_, connection)| connection.has_backpressure()));
     drop(socket);
     for _ in 0..POLLS_MAX {
-        if fixture.count() == 0 {
+        if fixture.connection_count() == 0 {
             return;
         }
         fixture.turn();
@@ -254,7 +254,7 @@ fn a_follower_passes_commands_to_its_node() {
         }
         fixture.turn();
     }
-    panic!("nothing is asked: {:?}", fixture.inputs);
+    panic!("no read reached the node: {:?}", fixture.inputs);
 }
 
 #[test]

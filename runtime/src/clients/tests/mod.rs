@@ -124,19 +124,19 @@ impl Fixture {
         socket
     }
 
-    fn count(&self) -> usize {
+    fn connection_count(&self) -> usize {
         self.clients.usage().connections.used as usize
     }
 
     fn turn(&mut self) {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
-        events.iter().for_each(|event| self.clients.ready(Source::of(event.token()), event));
+        events.iter().for_each(|event| self.clients.ready(Source::from_token(event.token()), event));
         self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
                 status: self.status.clone(),
-                oldest: Revision(1),
+                oldest_revision: Revision(1),
                 usage: Default::default(),
                 storage: Default::default(),
                 unix_ns: 0,
@@ -182,7 +182,7 @@ impl Fixture {
             }
             self.turn();
         }
-        panic!("it did not happen; inputs: {:?}", self.inputs);
+        panic!("the condition never became true; inputs: {:?}", self.inputs);
     }
 
     /// Sends a native request, and returns the connection's id.

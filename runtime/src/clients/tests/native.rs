@@ -54,7 +54,7 @@ fn only_connections_without_a_request_are_closed_early() {
 
 #[test]
 fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
-    let flow = |connection, open| Input::Flow { connection, open };
+    let flow = |connection, open| Input::FlowControl { connection, open };
     let mut fixture = Fixture::new(100);
     let mut socket = fixture.connect();
     let connection = fixture.identify(&mut socket);
@@ -73,14 +73,14 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
         read += socket.read(&mut buffer).unwrap_or(0);
         fixture.inputs.len() == 2
     });
-    let caller = iosdb_core::Caller::at(socket.local_addr().unwrap());
+    let caller = iosdb_core::Caller::from_address(socket.local_addr().unwrap());
     let hello = Input::Client { connection, request: ClientRequest { caller, ..ClientRequest::new(2, Body::Hello) } };
     assert_eq!(fixture.inputs, [flow(connection, true), hello]);
     fixture.inputs.clear();
 
     let before = fixture.clients.usage().memory.used;
     (0..40).for_each(|_| fixture.reply(connection, 1 << 20));
-    assert_eq!(fixture.inputs, [Input::Gone { connection }], "the node is told of the close once");
+    assert_eq!(fixture.inputs, [Input::ClientClosed { connection }], "the node is told of the close once");
     assert!(fixture.clients.usage().memory.used < before + (9 << 20), "the connection's memory is freed");
 }
 
@@ -113,13 +113,13 @@ fn surplus_connections_are_refused_until_there_is_room() {
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
     fixture.turn_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
-    fixture.turn_until(|fixture| fixture.inputs.contains(&Input::Gone { connection }));
+    fixture.turn_until(|fixture| fixture.inputs.contains(&Input::ClientClosed { connection }));
     fixture.inputs.clear();
     fixture.identify(&mut third);
     fixture.now = fixture.now + Span::secs(60);
     fixture.turns(3);
     assert!(!is_closed(&mut third), "there is room for it now");
-    assert_eq!((fixture.count(), fixture.clients.usage().refusals.connections), (1, 1));
+    assert_eq!((fixture.connection_count(), fixture.clients.usage().refusals.connections), (1, 1));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
     let mut first = fixture.connect();
     fixture.identify(&mut first);
     let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| fixture.connect()).collect();
-    fixture.turn_until(|fixture| fixture.count() == 1 + SURPLUS_MAX);
+    fixture.turn_until(|fixture| fixture.connection_count() == 1 + SURPLUS_MAX);
     surplus.push(fixture.connect());
     let mut oldest = surplus.remove(0);
     fixture.turn_until(|_| is_closed(&mut oldest));
@@ -139,11 +139,11 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
     let known_to_node = fixture.identify(&mut surplus[2]);
     fixture.now = fixture.clients.deadline().unwrap();
-    fixture.turn_until(|fixture| fixture.count() == 1);
+    fixture.turn_until(|fixture| fixture.connection_count() == 1);
     assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
     assert_eq!(
         fixture.inputs,
-        [Input::Gone { connection: known_to_node }],
+        [Input::ClientClosed { connection: known_to_node }],
         "only a connection known to the node is reported"
     );
 }
@@ -162,7 +162,7 @@ fn only_idle_connections_are_closed() {
     fixture.turn();
     fixture.now = Time(1) + Span::secs(10);
     fixture.turn_until(|_| is_closed(&mut silent));
-    assert_eq!(fixture.inputs, [Input::Gone { connection: silent_id }]);
+    assert_eq!(fixture.inputs, [Input::ClientClosed { connection: silent_id }]);
     fixture.turns(3);
     assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
     fixture.now = Time(1) + Span::secs(19);
@@ -199,8 +199,8 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let ids: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
     ids.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(id, length)| fixture.reply(*id, length));
     fixture.turn();
-    fixture.inputs.retain(|input| !matches!(input, Input::Flow { .. }));
-    assert_eq!(fixture.inputs, [Input::Gone { connection: ids[1] }]);
+    fixture.inputs.retain(|input| !matches!(input, Input::FlowControl { .. }));
+    assert_eq!(fixture.inputs, [Input::ClientClosed { connection: ids[1] }]);
 }
 
 #[test]

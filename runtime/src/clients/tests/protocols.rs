@@ -200,7 +200,7 @@ fn surplus_connection_evicts_one_that_has_become_idle() {
     let mut fixture = Fixture::new(1);
     let (mut idle, _) = fixture.exchange(KEEP_ALIVE, 99);
     let mut surplus = fixture.connect();
-    fixture.turn_until(|fixture| fixture.count() == 2);
+    fixture.turn_until(|fixture| fixture.connection_count() == 2);
     fixture.now = fixture.now + Span::secs(2);
     surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     fixture.turn_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));

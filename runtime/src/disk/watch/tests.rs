@@ -37,8 +37,8 @@ impl Fixture {
     }
 
     fn problem(&self) -> Option<String> {
-        let missing = missing_file(&self.folder, self.files.health());
-        missing.or_else(|| find_replacement(&self.path, self.folder.handle()))
+        let missing = describe_lost_file(&self.folder, self.files.health());
+        missing.or_else(|| describe_lost_directory(&self.path, self.folder.handle()))
     }
 
     fn parent_dir(&self) -> PathBuf {
@@ -52,11 +52,11 @@ fn a_directory_that_is_deleted_or_replaced_is_gone() {
     fs::remove_dir_all(&fixture.path).unwrap();
     assert_eq!(fixture.problem().unwrap(), "log/00000001.seg was deleted");
     assert_eq!(
-        find_replacement(&fixture.path, fixture.folder.handle()).unwrap(),
+        describe_lost_directory(&fixture.path, fixture.folder.handle()).unwrap(),
         format!("nothing is at {}", fixture.path.display())
     );
     fs::create_dir(&fixture.path).unwrap();
-    let found = find_replacement(&fixture.path, fixture.folder.handle()).unwrap();
+    let found = describe_lost_directory(&fixture.path, fixture.folder.handle()).unwrap();
     assert_eq!(found, format!("another directory is at {}", fixture.path.display()));
 }
 

@@ -74,10 +74,10 @@ struct PeerSide {
 impl PeerSide {
     fn new(id: u8, addresses: &BTreeMap<NodeId, SocketAddr>, listener: Listener) -> Self {
         let addresses = addresses.iter().map(|(peer, address)| (*peer, address.to_string()));
-        Self::named(id, &addresses.collect(), listener)
+        Self::with_host_names(id, &addresses.collect(), listener)
     }
 
-    fn named(id: u8, addresses: &BTreeMap<NodeId, String>, listener: Listener) -> Self {
+    fn with_host_names(id: u8, addresses: &BTreeMap<NodeId, String>, listener: Listener) -> Self {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Source::Waker.token()).unwrap());
         let mut peers =
@@ -91,7 +91,7 @@ impl PeerSide {
         let mut events = Events::with_capacity(64);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
         for event in &events {
-            match Source::of(event.token()) {
+            match Source::from_token(event.token()) {
                 Source::Waker => {}
                 Source::PeerListener => self.peers.listener_ready(),
                 Source::Peer(number) => self.peers.ready(number, event),
@@ -155,7 +155,7 @@ fn run(sides: &mut [&mut PeerSide], now: &mut Time, mut done: impl FnMut(&[&mut 
         *now = *now + Span::millis(10);
         sides.iter_mut().for_each(|side| side.turn(*now));
     }
-    panic!("it did not happen: {:?}", sides.iter().map(|side| &side.inputs).collect::<Vec<_>>());
+    panic!("the condition was never met: {:?}", sides.iter().map(|side| &side.inputs).collect::<Vec<_>>());
 }
 
 #[test]
@@ -218,13 +218,14 @@ fn every_address_of_a_peers_name_is_tried() {
     let (low, address) = listener();
     let (high, high_address) = listener();
     let mut low = PeerSide::new(0, &BTreeMap::from([(NodeId(0), address), (NodeId(1), high_address)]), low);
-    let named = |name: String| BTreeMap::from([(NodeId(0), name), (NodeId(1), high_address.to_string())]);
-    let mut high = PeerSide::named(1, &named(format!("localhost:{}", address.port())), high);
+    let addresses_with = |name: String| BTreeMap::from([(NodeId(0), name), (NodeId(1), high_address.to_string())]);
+    let mut high = PeerSide::with_host_names(1, &addresses_with(format!("localhost:{}", address.port())), high);
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
     // A name that cannot be resolved has no effect on other links.
     let (misconfigured, _) = listener();
-    let mut misconfigured = PeerSide::named(1, &named("no-such-name.invalid:1".to_owned()), misconfigured);
+    let mut misconfigured =
+        PeerSide::with_host_names(1, &addresses_with("no-such-name.invalid:1".to_owned()), misconfigured);
     let mut turns = 0;
     run(&mut [&mut misconfigured], &mut now, |_| {
         turns += 1;

@@ -61,7 +61,7 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
 
     let listener = Listener::bind(&addresses[0].to_string(), "peers").unwrap().listen(None).unwrap();
     let mut low = PeerSide::new(0, &(0..).map(NodeId).zip(addresses).collect(), listener);
-    run(&mut [&mut low, &mut high], &mut now, |_| log.0.lock().unwrap().contains("a member is reached again"));
+    run(&mut [&mut low, &mut high], &mut now, |_| log.0.lock().unwrap().contains("a member is reachable again"));
 }
 
 #[test]

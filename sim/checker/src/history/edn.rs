@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_their_line() {
+    fn errors_report_their_line() {
         let deep = "[".repeat(100_000);
         for (text, line, why) in [
             ("[1\n2", 2, "found the end"),

@@ -113,7 +113,7 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
 }
 
 fn parse_jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
-    builder.is_log = true;
+    builder.is_jepsen_log = true;
     for (line, number) in text.lines().zip(1..) {
         let Some((_, event)) = line.split_once(LOG_MARKER) else { continue };
         let invalid = |why: &str| HistoryError { line: number, why: why.into() };
@@ -253,7 +253,7 @@ impl Event<'_> {
                 _ => Answer::Unrecorded,
             },
             "exists" => match self.value {
-                Edn::Bool(there) => Answer::Exists { there: *there, modified: None },
+                Edn::Bool(exists) => Answer::Exists { there: *exists, modified: None },
                 _ => return Err(mismatch("true or false")),
             },
             "count" => Answer::Count(self.value.content().parse().map_err(|_| mismatch("a number of keys"))?),
@@ -267,7 +267,7 @@ impl Event<'_> {
                 return if has_same_length {
                     Ok(answers.collect())
                 } else {
-                    Err(mismatch("as many answers as were asked for"))
+                    Err(mismatch("one answer for each read and write"))
                 };
             }
         }])
@@ -289,9 +289,9 @@ struct Builder {
     pending: BTreeMap<u64, (usize, String)>,
     functions: BTreeSet<String>,
     /// Whether some get was answered with no value.
-    missing: bool,
+    has_missing_answer: bool,
     /// Whether the input is a log, in which a failed cas means that the value differed from the expected one.
-    is_log: bool,
+    is_jepsen_log: bool,
 }
 
 impl Builder {
@@ -312,7 +312,8 @@ impl Builder {
         if kind == "invoke" {
             let id = self.history.invoke(event.line as u64, process, event.request(function)?);
             if let Some((other, _)) = self.pending.insert(process, (id, function.clone())) {
-                let why = format!("process {process} begins while its operation {other} is still under way");
+                let why =
+                    format!("process {process} invokes an operation while its operation {other} is still pending");
                 return Err(event.invalid(why));
             }
             self.functions.insert(function.clone());
@@ -323,18 +324,18 @@ impl Builder {
             return Err(event.invalid(format!("expected one of :invoke, :ok, :fail and :info, found {found:.60}")));
         }
         let Some((id, invoked)) = self.pending.remove(&process) else {
-            return Err(event.invalid(format!("process {process} ends what it did not begin")));
+            return Err(event.invalid(format!("process {process} completes an operation that it did not invoke")));
         };
         if invoked != *function {
-            return Err(event.invalid(format!("process {process} ends :{function}, yet it began :{invoked}")));
+            return Err(event.invalid(format!("process {process} completes :{function}, but it invoked :{invoked}")));
         }
         let outcome = match kind {
             "ok" => {
                 let answers = event.answers(function, &self.history.operations()[id].request)?;
-                self.missing |= function == "get" && answers.contains(&Answer::Missing);
+                self.has_missing_answer |= function == "get" && answers.contains(&Answer::Missing);
                 Outcome::Done { revision: None, answers }
             }
-            "fail" if function == "cas" && self.is_log => {
+            "fail" if function == "cas" && self.is_jepsen_log => {
                 Outcome::Done { revision: None, answers: vec![Answer::NotSwapped { modified: None }] }
             }
             "fail" => Outcome::NotDone,
@@ -349,7 +350,7 @@ impl Builder {
         if model == Model::KvAppend {
             for operation in self.history.operations().to_vec() {
                 for key in operation.request.iter().filter_map(Verb::key) {
-                    self.history.initially(key.clone(), Data::default());
+                    self.history.add_initial_key(key.clone(), Data::default());
                 }
             }
         }
@@ -364,7 +365,7 @@ impl Builder {
             Model::Lock
         } else if has(&["read", "write"]) || !has(&["get", "put", "append", "delete", "count", "exists"]) {
             Model::Register
-        } else if self.missing || has(&["delete", "count", "exists", "cas"]) {
+        } else if self.has_missing_answer || has(&["delete", "count", "exists", "cas"]) {
             Model::Kv
         } else {
             Model::KvAppend

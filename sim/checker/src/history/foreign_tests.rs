@@ -91,7 +91,7 @@ fn parses_edn_maps_and_detects_model() {
 }
 
 #[test]
-fn errors_name_their_line() {
+fn errors_report_their_line() {
     let begin = "{:process 0, :type :invoke, :f :read, :value nil}\n";
     for (text, line, why) in [
         ("", 1, "found none of these"),
@@ -99,10 +99,10 @@ fn errors_name_their_line() {
         ("[]", 1, "expected operations"),
         ("{\"event\":1}", 1, "expected"),
         ("[1 2", 1, "expected a map with :process"),
-        (&*format!("{begin}{begin}"), 2, "still under way"),
+        (&*format!("{begin}{begin}"), 2, "still pending"),
         (&*format!("[{begin}"), 2, "expected `]`"),
         (&*begin.replace(":read", ":jump"), 1, ":jump"),
-        (&*begin.replace(":invoke", ":ok"), 1, "did not begin"),
+        (&*begin.replace(":invoke", ":ok"), 1, "did not invoke"),
         (&*begin.replace(":invoke", ":maybe"), 1, ":invoke, :ok"),
         (&*begin.replace(" 0,", " -1,"), 1, "number of a process"),
         (&*begin.replace(":read, :value nil", ":cas, :value 7"), 1, "two values"),

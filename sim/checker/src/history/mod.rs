@@ -250,7 +250,7 @@ impl History {
     }
 
     /// Adds a key that exists from the beginning.
-    pub fn initially(&mut self, key: Data, value: Data) {
+    pub fn add_initial_key(&mut self, key: Data, value: Data) {
         self.initial.insert(key, value);
     }
 
@@ -277,7 +277,7 @@ impl History {
     }
 
     fn begin(&mut self, time: u64, process: u64, request: Vec<Verb>, stale: bool) -> usize {
-        assert!(!request.is_empty(), "an operation asks for something");
+        assert!(!request.is_empty(), "a request has at least one verb");
         let began = self.next_moment(time);
         let outcome = Outcome::Unknown;
         let operation = Operation { process, request, stale, began, ended: None, outcome };
@@ -289,7 +289,7 @@ impl History {
     pub fn end(&mut self, time: u64, id: usize, outcome: Outcome) {
         let ended = self.next_moment(time);
         let operation = &mut self.operations[id];
-        assert!(operation.ended.is_none(), "operation {id} ends once");
+        assert!(operation.ended.is_none(), "operation {id} must end only once");
         operation.ended = Some(ended);
         operation.outcome = outcome;
     }
@@ -301,7 +301,7 @@ impl History {
         let mut events = Vec::new();
         let mut merged = History::new();
         for (key, value) in parts.iter().flat_map(|part| &part.initial) {
-            merged.initially(key.clone(), value.clone());
+            merged.add_initial_key(key.clone(), value.clone());
         }
         for operation in parts.into_iter().flat_map(|part| part.operations) {
             let ended = operation.ended;

@@ -3,7 +3,7 @@
 //! No other code of the checker uses the store, and this module uses only the store's encoding. The meaning of requests
 //! is defined independently in [`crate::linearize::model`].
 //!
-//! An empty store is at revision 1. Histories count changes, so their revisions are lower by one: see [`changes`].
+//! An empty store is at revision 1. Histories count changes, so their revisions are lower by one: see [`change_count`].
 
 use super::{Answer, Metadata, Outcome, Verb};
 use bytes::Bytes;
@@ -45,13 +45,13 @@ pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
 
 /// The number of changes up to a revision. A simulated cluster that was restored from a backup begins at an offset that
 /// is a multiple of [`RESTORE_GAP`].
-pub fn changes(revision: Revision) -> u64 {
+pub fn change_count(revision: Revision) -> u64 {
     revision.0.saturating_sub(1) % RESTORE_GAP
 }
 
 /// Decodes the reply to `request`, answered at `revision`, into the outcome of the operation.
-pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
-    let revision = changes(revision);
+pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
+    let revision = change_count(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
             let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| convert_answer(verb, revision, outcome));
@@ -86,10 +86,10 @@ fn convert_answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_
         }
         (Verb::Put { .. }, store::OperationReply::Written { .. }) => Answer::Written { modified: Some(revision) },
         (Verb::Delete { .. }, store::OperationReply::Deleted(found)) => Answer::Deleted { found: found.count > 0 },
-        (Verb::Cas { .. }, store::OperationReply::Branch { held: true, .. }) => {
+        (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: true, .. }) => {
             Answer::Swapped { modified: Some(revision) }
         }
-        (Verb::Cas { .. }, store::OperationReply::Branch { held: false, outcomes }) => match &outcomes[..] {
+        (Verb::Cas { .. }, store::OperationReply::Branch { succeeded: false, outcomes }) => match &outcomes[..] {
             [store::OperationReply::Found(found)] => Answer::NotSwapped { modified: modified(found) },
             _ => return None,
         },
@@ -102,7 +102,11 @@ fn modified(found: &Found<'_>) -> Option<u64> {
 }
 
 fn convert_metadata(metadata: &store::Metadata) -> Metadata {
-    Metadata { created: changes(metadata.created), modified: changes(metadata.modified), version: metadata.version }
+    Metadata {
+        created: change_count(metadata.created),
+        modified: change_count(metadata.modified),
+        version: metadata.version,
+    }
 }
 
 #[cfg(test)]
@@ -115,7 +119,7 @@ mod tests {
         assert_eq!(encode_request(&[]), Err(BadRequest::Empty));
         let append = Verb::Append { key: Data::from("k"), value: Data::from("v") };
         assert_eq!(encode_request(&[append]), Err(BadRequest::Malformed));
-        assert!(done(&[Verb::Count], Revision(1), &[9]).is_err());
-        assert!(done(&[Verb::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
+        assert!(decode_outcome(&[Verb::Count], Revision(1), &[9]).is_err());
+        assert!(decode_outcome(&[Verb::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
     }
 }

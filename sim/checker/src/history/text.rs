@@ -106,11 +106,11 @@ impl std::str::FromStr for History {
                     return Err(invalid("initial values must come before the first event".into()));
                 }
                 Line::Initial { key, value } => {
-                    history.initially(key, value);
+                    history.add_initial_key(key, value);
                     continue;
                 }
                 Line::Invoke { request, id, .. } if request.is_empty() => {
-                    return Err(invalid(format!("operation {id} asks for nothing")));
+                    return Err(invalid(format!("operation {id} has an empty request")));
                 }
                 Line::Invoke { id, request, stale: true, .. } if request.iter().any(Verb::writes) => {
                     return Err(invalid(format!("operation {id} writes, so it cannot be stale")));
@@ -195,7 +195,7 @@ mod tests {
         ];
         history.end(14, transaction, Outcome::Done { revision: Some(1), answers });
         history.invoke_stale(15, 2, vec![Verb::Count]);
-        history.initially("z".into(), "".into());
+        history.add_initial_key("z".into(), "".into());
         history.end(16, lost, Outcome::NotDone);
         history
     }
@@ -218,7 +218,7 @@ mod tests {
             (format!("{begin}\n\n{begin}"), 3, "begins a second time"),
             (end.to_string(), 1, "before it begins"),
             (format!("{begin}\n{end}\n{end}"), 3, "ends a second time"),
-            (r#"{"event":"invoke","id":0,"process":3,"time":1,"request":[]}"#.to_string(), 1, "asks for nothing"),
+            (r#"{"event":"invoke","id":0,"process":3,"time":1,"request":[]}"#.to_string(), 1, "has an empty request"),
             (begin.replace(r#""count""#, r#"{"get":{"key":{"hex":"0"}}}"#), 1, "hex"),
             (begin.replace("time", "tame"), 1, "tame"),
             (

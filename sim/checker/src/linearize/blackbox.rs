@@ -1,5 +1,5 @@
-//! Checks a history by the clients' observations alone, without revisions: divides it into independent parts, finds an
-//! order for each part, and merges the orders.
+//! Checks a history by the clients' observations alone, without revisions: divides it into independent components,
+//! finds an order for each component, and merges the orders.
 
 use super::{
     Layer,
@@ -30,12 +30,12 @@ pub enum OrderError {
 
 /// Finds an order of operations that explains the observations. Also returns whether a search was needed.
 pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usize>, bool), OrderError> {
-    let mut parts = component::divide(history).map_err(OrderError::Undecided)?;
+    let mut components = component::divide(history).map_err(OrderError::Undecided)?;
     let mut searched = false;
     let mut undecided = None;
-    let mut orders = Vec::with_capacity(parts.len());
-    for part in &mut parts {
-        match order_part(part, method, budget, &mut searched) {
+    let mut orders = Vec::with_capacity(components.len());
+    for component in &mut components {
+        match order_component(component, method, budget, &mut searched) {
             Ok(order) => orders.push(order),
             Err(OrderError::Undecided(why)) => undecided = Some(why),
             Err(illegal) => return Err(illegal),
@@ -47,33 +47,35 @@ pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usiz
     }
 }
 
-fn order_part(
-    part: &mut Component<'_>,
+fn order_component(
+    component: &mut Component<'_>,
     method: Method,
     budget: u64,
     searched: &mut bool,
 ) -> Result<Vec<usize>, OrderError> {
     if method != Method::Search
-        && let Some(result) = zones::order(part)
+        && let Some(result) = zones::order(component)
     {
         return result.map_err(|operations| OrderError::Illegal(operations, Layer::Zones));
     }
     if method == Method::Zones {
-        return Err(OrderError::Undecided("zones are for reads and writes of different values of one key".into()));
+        return Err(OrderError::Undecided(
+            "the zones layer needs reads and writes of one key, with unique values".into(),
+        ));
     }
     *searched = true;
-    match Search::run(part, budget.min(search::STEPS_MAX)) {
+    match Search::run(component, budget.min(search::STEPS_MAX)) {
         SearchResult::Order(order) => Ok(order),
-        SearchResult::Nothing(id) => Err(OrderError::Illegal(vec![id], Layer::Search)),
+        SearchResult::NoOrder(id) => Err(OrderError::Illegal(vec![id], Layer::Search)),
         SearchResult::OverBudget => {
-            Err(OrderError::Undecided(format!("a search through {} operations grew too large", part.ops.len())))
+            Err(OrderError::Undecided(format!("a search through {} operations grew too large", component.ops.len())))
         }
     }
 }
 
-/// Merges the orders of the parts. Each operation takes effect as soon as it has begun and its predecessors in its part
-/// have taken effect. That moment is before the operation's end, because a part's order never puts A after B if A ended
-/// before B began.
+/// Merges the orders of the components. Each operation takes effect as soon as it has begun and its predecessors in its
+/// component have taken effect. That moment is before the operation's end, because a component's order never puts A
+/// after B if A ended before B began.
 fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);
@@ -87,7 +89,7 @@ fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
             (moment, id)
         }));
     }
-    // The sort is stable, so each part keeps its order.
+    // The sort is stable, so each component keeps its order.
     all.sort_by_key(|(moment, _)| *moment);
     all.into_iter().map(|(_, id)| id).collect()
 }

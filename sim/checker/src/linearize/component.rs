@@ -1,4 +1,4 @@
-//! Divides a history into independent parts and interns the keys and values of each.
+//! Divides a history into independent components and interns the keys and values of each.
 //!
 //! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if and only if the operations of each
 //! object are. Each key is a separate object, unless an operation touches several keys. Then those keys are joined
@@ -20,11 +20,11 @@ pub enum Action<'h> {
     /// Observes nothing and changes nothing: a read without an answer.
     Nothing,
     /// An impossible answer.
-    Never,
+    Impossible,
     /// Observes that the key has this value.
-    Is(u32),
+    Expect(u32),
     /// Observes that the key does not have this value.
-    IsNot(u32),
+    ExpectNot(u32),
     /// Writes this value unconditionally.
     Put(u32),
     /// Appends these bytes.
@@ -37,8 +37,9 @@ pub enum Action<'h> {
     Remove,
 }
 
+/// A verb and its answer, with interned keys and values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Part<'h> {
+pub enum CompiledVerb<'h> {
     /// A verb on one key.
     Key(u32, Action<'h>),
     /// Observes this number of keys.
@@ -56,16 +57,16 @@ pub struct Op {
     pub earliest: u64,
     /// The event by which the operation must take effect; `u64::MAX` if it need not take effect.
     pub deadline: u64,
-    /// The range of its verbs in `parts`.
-    pub parts: (u32, u32),
+    /// The range of its verbs in `verbs`.
+    pub verbs: (u32, u32),
     /// Whether the operation can modify the store.
     pub writes: bool,
     /// Operations of the same class differ only in their times.
     pub class: u32,
     /// The key of a blind write: an operation that only writes one key and observes nothing. Otherwise [`NONE`].
-    pub blind: u32,
+    pub blind_write_key: u32,
     /// The key, if the operation only writes one key and completely replaces its value. Otherwise [`NONE`].
-    pub resets: u32,
+    pub overwritten_key: u32,
 }
 
 impl Op {
@@ -79,7 +80,7 @@ impl Op {
 pub struct Component<'h> {
     /// The operations in the order in which they began.
     pub ops: Vec<Op>,
-    pub parts: Vec<Part<'h>>,
+    pub verbs: Vec<CompiledVerb<'h>>,
     /// The possible values of keys.
     pub values: Values<'h>,
     /// The initial value of each key.
@@ -112,8 +113,8 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
     for (id, key) in operation_keys.into_iter().enumerate().filter(|(_, key)| *key != NONE) {
         ids[keys.group[key as usize] as usize].push(id as u32);
     }
-    let parts = key_groups.iter().zip(&ids).filter(|(_, ids)| !ids.is_empty());
-    Ok(parts.map(|(group, ids)| compile(history, &keys, group, ids)).collect())
+    let components = key_groups.iter().zip(&ids).filter(|(_, ids)| !ids.is_empty());
+    Ok(components.map(|(group, ids)| compile(history, &keys, group, ids)).collect())
 }
 
 /// The keys of a history, and which of them are joined.
@@ -126,10 +127,10 @@ struct Keys<'h> {
     position: Vec<u32>,
     prefixes: Vec<&'h Data>,
     has_count: bool,
-    /// The size in bytes of the longest value written and of the longest key.
-    longest: (usize, usize),
+    longest_value_bytes: usize,
+    longest_key_bytes: usize,
     /// The maximum number of verbs in an operation.
-    verbs: usize,
+    verbs_max: usize,
 }
 
 impl<'h> Keys<'h> {
@@ -141,12 +142,13 @@ impl<'h> Keys<'h> {
             position: Vec::new(),
             prefixes: Vec::new(),
             has_count: false,
-            longest: (0, 0),
-            verbs: 0,
+            longest_value_bytes: 0,
+            longest_key_bytes: 0,
+            verbs_max: 0,
         };
         for (key, value) in history.initial() {
             keys.intern(key);
-            keys.longest.0 = keys.longest.0.max(value.0.len());
+            keys.longest_value_bytes = keys.longest_value_bytes.max(value.0.len());
         }
         keys
     }
@@ -155,7 +157,7 @@ impl<'h> Keys<'h> {
         let number = self.names.intern(0, &key.0);
         if number as usize == self.parents.len() {
             self.parents.push(number);
-            self.longest.1 = self.longest.1.max(key.0.len());
+            self.longest_key_bytes = self.longest_key_bytes.max(key.0.len());
         }
         number
     }
@@ -165,15 +167,17 @@ impl<'h> Keys<'h> {
         if let Outcome::Done { answers, .. } = &operation.outcome
             && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
         {
-            return Err("an answer leaves a large value out".into());
+            return Err("an answer omits a large value".into());
         }
-        self.verbs = self.verbs.max(operation.request.len());
+        self.verbs_max = self.verbs_max.max(operation.request.len());
         let mut first = NONE;
         for verb in &operation.request {
             match verb {
                 Verb::Count => self.has_count = true,
                 Verb::List { prefix, .. } => self.prefixes.push(prefix),
-                Verb::Put { value, .. } | Verb::Cas { value, .. } => self.longest.0 = self.longest.0.max(value.0.len()),
+                Verb::Put { value, .. } | Verb::Cas { value, .. } => {
+                    self.longest_value_bytes = self.longest_value_bytes.max(value.0.len())
+                }
                 _ => {}
             }
             let key = match verb {
@@ -192,12 +196,15 @@ impl<'h> Keys<'h> {
     /// Checks that no reply can have been truncated for lack of space, because truncation is not modelled here.
     fn check_reply_size(&self) -> Result<(), String> {
         let pairs = if self.prefixes.is_empty() { 1 } else { self.parents.len() };
-        let reply_bytes =
-            self.longest.0.saturating_add(self.longest.1 + 32).saturating_mul(self.verbs).saturating_mul(pairs);
+        let reply_bytes = self
+            .longest_value_bytes
+            .saturating_add(self.longest_key_bytes + 32)
+            .saturating_mul(self.verbs_max)
+            .saturating_mul(pairs);
         if reply_bytes < REPLY_BYTES_MAX {
             Ok(())
         } else {
-            Err("a reply may have been cut short, because it did not fit".into())
+            Err("a reply may have been truncated at the size limit".into())
         }
     }
 
@@ -272,20 +279,20 @@ impl<'h> Keys<'h> {
 fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]) -> Component<'h> {
     let operations = history.operations();
     let mut values = Values::new(group.len());
-    let mut appends = false;
+    let mut has_appends = false;
     for &id in ids {
-        appends |= collect_observed(&operations[id as usize], keys, &mut values);
+        has_appends |= collect_observed(&operations[id as usize], keys, &mut values);
     }
-    if appends {
+    if has_appends {
         values.sort();
     }
-    let mut compiler = Compiler { keys, values, parts: Vec::with_capacity(ids.len()), classes: Classes::default() };
+    let mut compiler = Compiler { keys, values, verbs: Vec::with_capacity(ids.len()), classes: Classes::default() };
     let mut ops = Vec::with_capacity(ids.len());
     let mut is_register = group.len() == 1;
     for &id in ids {
         let op = compiler.op(id as usize, &operations[id as usize]);
-        let parts = &compiler.parts[op.parts.0 as usize..op.parts.1 as usize];
-        is_register &= matches!(parts, [Part::Key(..)]);
+        let verbs = &compiler.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
+        is_register &= matches!(verbs, [CompiledVerb::Key(..)]);
         ops.push(op);
     }
     let initial = |(position, key): (u32, &u32)| {
@@ -296,15 +303,15 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
         }
     };
     let initial = (0..).zip(group).map(initial).collect();
-    Component { ops, parts: compiler.parts, values: compiler.values, initial, is_register }
+    Component { ops, verbs: compiler.verbs, values: compiler.values, initial, is_register }
 }
 
 /// Collects the values that an operation observed or might observe. Returns whether the operation appends.
 fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h>) -> bool {
-    let mut appends = false;
+    let mut has_appends = false;
     for (at, verb) in operation.request.iter().enumerate() {
         match verb {
-            Verb::Append { .. } => appends = true,
+            Verb::Append { .. } => has_appends = true,
             Verb::Cas { key, expected: Some(expected), .. } => {
                 keys.index_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
             }
@@ -323,98 +330,112 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
             _ => {}
         }
     }
-    appends
+    has_appends
 }
 
 struct Compiler<'k, 'h> {
     keys: &'k Keys<'h>,
     values: Values<'h>,
-    parts: Vec<Part<'h>>,
+    verbs: Vec<CompiledVerb<'h>>,
     classes: Classes<'h>,
 }
 
 impl<'h> Compiler<'_, 'h> {
     fn op(&mut self, id: usize, operation: &'h Operation) -> Op {
-        let from = self.parts.len();
+        let from = self.verbs.len();
         let observed = match &operation.outcome {
             Outcome::Done { answers, .. } => Some(&answers[..]),
             _ => None,
         };
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
-            self.parts.push(Part::Key(0, Action::Never));
+            self.verbs.push(CompiledVerb::Key(0, Action::Impossible));
         } else {
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
-                let part = self.part(verb, observed.map_or(&Answer::Unrecorded, |observed| &observed[at]), is_optional);
-                self.parts.push(part);
+                let compiled_verb = self.compiled_verb(
+                    verb,
+                    observed.map_or(&Answer::Unrecorded, |observed| &observed[at]),
+                    is_optional,
+                );
+                self.verbs.push(compiled_verb);
             }
         }
-        let parts = &self.parts[from..];
-        let (blind, resets) = match parts {
-            [Part::Key(key, Action::Put(_))] => (*key, *key),
-            [Part::Key(key, Action::Append(_))] => (*key, NONE),
+        let verbs = &self.verbs[from..];
+        let (blind_write_key, overwritten_key) = match verbs {
+            [CompiledVerb::Key(key, Action::Put(_))] => (*key, *key),
+            [CompiledVerb::Key(key, Action::Append(_))] => (*key, NONE),
             _ => (NONE, NONE),
         };
-        let writes = operation.request.iter().any(Verb::writes) && !parts.iter().all(is_read_only);
+        let writes = operation.request.iter().any(Verb::writes) && !verbs.iter().all(is_read_only);
         Op {
             id,
             earliest: operation.earliest(),
             deadline: operation.deadline(),
-            parts: (from as u32, self.parts.len() as u32),
+            verbs: (from as u32, self.verbs.len() as u32),
             writes,
-            class: if writes { self.classes.of(parts) } else { NONE },
-            blind,
-            resets,
+            class: if writes { self.classes.of(verbs) } else { NONE },
+            blind_write_key,
+            overwritten_key,
         }
     }
 
-    fn part(&mut self, verb: &'h Verb, answer: &'h Answer, is_optional: bool) -> Part<'h> {
+    fn compiled_verb(&mut self, verb: &'h Verb, answer: &'h Answer, is_optional: bool) -> CompiledVerb<'h> {
         if let Verb::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
         let Some(key) = verb.key().map(|key| self.keys.index_of(key).expect("every key of a history is known")) else {
             return match answer {
-                Answer::Count(count) => Part::Count(*count),
-                Answer::Unrecorded => Part::Key(0, Action::Nothing),
-                _ => Part::Key(0, Action::Never),
+                Answer::Count(count) => CompiledVerb::Count(*count),
+                Answer::Unrecorded => CompiledVerb::Key(0, Action::Nothing),
+                _ => CompiledVerb::Key(0, Action::Impossible),
             };
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
         let action = match (verb, answer) {
             (Verb::Get { .. } | Verb::Exists { .. }, Answer::Unrecorded) => Action::Nothing,
-            (Verb::Get { .. }, Answer::Value { value, .. }) => Action::Is(values.number(key, &value.0)),
-            (Verb::Get { .. }, Answer::Missing) => Action::Is(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Action::IsNot(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Action::Is(missing),
+            (Verb::Get { .. }, Answer::Value { value, .. }) => Action::Expect(values.number(key, &value.0)),
+            (Verb::Get { .. }, Answer::Missing) => Action::Expect(missing),
+            (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Action::ExpectNot(missing),
+            (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Action::Expect(missing),
             (Verb::Put { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => {
                 Action::Put(values.number(key, &value.0))
             }
             (Verb::Append { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => Action::Append(&value.0),
             (Verb::Delete { .. }, Answer::Unrecorded) => Action::Put(missing),
             (Verb::Delete { .. }, Answer::Deleted { found: true }) => Action::Remove,
-            (Verb::Delete { .. }, Answer::Deleted { found: false }) => Action::Is(missing),
+            (Verb::Delete { .. }, Answer::Deleted { found: false }) => Action::Expect(missing),
             (Verb::Cas { expected, value, .. }, answer) => {
                 let expected = expected.as_ref().map_or(missing, |expected| values.number(key, &expected.0));
                 let value = values.number(key, &value.0);
                 match answer {
                     Answer::Swapped { .. } => Action::Swap(expected, value),
-                    Answer::NotSwapped { .. } => Action::IsNot(expected),
+                    Answer::NotSwapped { .. } => Action::ExpectNot(expected),
                     // An operation with an unknown outcome can be left out wherever it would change nothing, so it is
                     // always treated as a successful swap.
                     Answer::Unrecorded if is_optional => Action::Swap(expected, value),
                     Answer::Unrecorded => Action::MaybeSwap(expected, value),
-                    _ => Action::Never,
+                    _ => Action::Impossible,
                 }
             }
-            _ => Action::Never,
+            _ => Action::Impossible,
         };
-        Part::Key(key, action)
+        CompiledVerb::Key(key, action)
     }
 
-    fn list(&mut self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, answer: &'h Answer) -> Part<'h> {
+    fn list(
+        &mut self,
+        prefix: &Data,
+        limit: u32,
+        from: &Data,
+        keys_only: bool,
+        answer: &'h Answer,
+    ) -> CompiledVerb<'h> {
         let Answer::List { pairs, more } = answer else {
-            return Part::Key(0, if *answer == Answer::Unrecorded { Action::Nothing } else { Action::Never });
+            return CompiledVerb::Key(
+                0,
+                if *answer == Answer::Unrecorded { Action::Nothing } else { Action::Impossible },
+            );
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];
         let names = self.keys.names.entries();
@@ -425,18 +446,21 @@ impl<'h> Compiler<'_, 'h> {
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
             let Some(position) = self.keys.index_of(key).filter(|position| (from..to).contains(position)) else {
-                return Part::Key(0, Action::Never);
+                return CompiledVerb::Key(0, Action::Impossible);
             };
             listed.push((position, if keys_only { NONE } else { self.values.number(position, &value.0) }));
         }
-        Part::List { from, to, limit, pairs: listed, more: *more }
+        CompiledVerb::List { from, to, limit, pairs: listed, more: *more }
     }
 }
 
-fn is_read_only(part: &Part<'_>) -> bool {
+fn is_read_only(compiled_verb: &CompiledVerb<'_>) -> bool {
     !matches!(
-        part,
-        Part::Key(_, Action::Put(_) | Action::Append(_) | Action::Swap(..) | Action::MaybeSwap(..) | Action::Remove)
+        compiled_verb,
+        CompiledVerb::Key(
+            _,
+            Action::Put(_) | Action::Append(_) | Action::Swap(..) | Action::MaybeSwap(..) | Action::Remove
+        )
     )
 }
 
@@ -445,26 +469,26 @@ fn is_read_only(part: &Part<'_>) -> bool {
 struct Classes<'h> {
     /// A hash table for single puts and swaps, the most frequent operations: (value observed, value written, class).
     table: Vec<(u32, u32, u32)>,
-    single: u32,
-    other: BTreeMap<Vec<Part<'h>>, u32>,
+    table_entries: u32,
+    complex_classes: BTreeMap<Vec<CompiledVerb<'h>>, u32>,
     count: u32,
 }
 
 impl<'h> Classes<'h> {
-    fn of(&mut self, parts: &[Part<'h>]) -> u32 {
-        let (seen, written) = match parts {
-            [Part::Key(_, Action::Put(value))] => (NONE, *value),
-            [Part::Key(_, Action::Swap(seen, value))] => (*seen, *value),
+    fn of(&mut self, verbs: &[CompiledVerb<'h>]) -> u32 {
+        let (seen, written) = match verbs {
+            [CompiledVerb::Key(_, Action::Put(value))] => (NONE, *value),
+            [CompiledVerb::Key(_, Action::Swap(seen, value))] => (*seen, *value),
             _ => {
-                if let Some(class) = self.other.get(parts) {
+                if let Some(class) = self.complex_classes.get(verbs) {
                     return *class;
                 }
                 self.count += 1;
-                self.other.insert(parts.to_vec(), self.count - 1);
+                self.complex_classes.insert(verbs.to_vec(), self.count - 1);
                 return self.count - 1;
             }
         };
-        if self.table.len() <= self.single as usize * 2 {
+        if self.table.len() <= self.table_entries as usize * 2 {
             let size = (self.table.len() * 2).max(64);
             let old = std::mem::replace(&mut self.table, vec![(NONE, NONE, NONE); size]);
             for entry in old.into_iter().filter(|entry| entry.2 != NONE) {
@@ -476,7 +500,7 @@ impl<'h> Classes<'h> {
         if self.table[at].2 == NONE {
             self.table[at] = (seen, written, self.count);
             self.count += 1;
-            self.single += 1;
+            self.table_entries += 1;
         }
         self.table[at].2
     }

@@ -28,15 +28,17 @@ const STATES_MAX: usize = 20_000;
 pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
     let mut base = Reduction::new(history);
-    base.attempt(|state| {
+    base.attempt(|inclusions| {
         let begins_later = |id: &usize| history.operations()[*id].earliest() > deadline;
-        (0..state.len()).filter(begins_later).for_each(|id| state[id] = Inclusion::Out)
+        (0..inclusions.len()).filter(begins_later).for_each(|id| inclusions[id] = Inclusion::Out)
     });
     // Operations that end after the point of failure contribute little.
-    base.attempt(|state| weaken(history, state, |operation| operation.deadline() > deadline));
+    base.attempt(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
-    for order in [RemovalOrder::Early, RemovalOrder::Late, RemovalOrder::Reads, RemovalOrder::Writes] {
-        let mut reduction = Reduction { history, state: base.state.clone(), work: base.work };
+    for order in
+        [RemovalOrder::EarliestFirst, RemovalOrder::LatestFirst, RemovalOrder::ReadsFirst, RemovalOrder::WritesFirst]
+    {
+        let mut reduction = Reduction { history, inclusions: base.inclusions.clone(), work: base.work };
         reduction.reduce(order);
         base.work = reduction.work;
         if smallest.as_ref().is_none_or(|smallest| reduction.size() < smallest.size()) {
@@ -49,10 +51,10 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
 /// The order in which operations are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RemovalOrder {
-    Early,
-    Late,
-    Reads,
-    Writes,
+    EarliestFirst,
+    LatestFirst,
+    ReadsFirst,
+    WritesFirst,
 }
 
 /// How much of an operation the reduced history keeps.
@@ -66,7 +68,7 @@ pub(super) enum Inclusion {
     Out,
 }
 
-fn weaker(operation: &Operation) -> Inclusion {
+fn weakened_inclusion(operation: &Operation) -> Inclusion {
     match &operation.outcome {
         Outcome::Done { answers, .. }
             if answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded) =>
@@ -77,47 +79,49 @@ fn weaker(operation: &Operation) -> Inclusion {
     }
 }
 
-fn weaken(history: &History, state: &mut [Inclusion], is_selected: impl Fn(&Operation) -> bool) {
-    for (state, operation) in state.iter_mut().zip(history.operations()) {
-        if *state == Inclusion::Whole && is_selected(operation) {
-            *state = weaker(operation);
+fn weaken(history: &History, inclusions: &mut [Inclusion], is_selected: impl Fn(&Operation) -> bool) {
+    for (inclusion, operation) in inclusions.iter_mut().zip(history.operations()) {
+        if *inclusion == Inclusion::Whole && is_selected(operation) {
+            *inclusion = weakened_inclusion(operation);
         }
     }
 }
 
 struct Reduction<'h> {
     history: &'h History,
-    state: Vec<Inclusion>,
+    inclusions: Vec<Inclusion>,
     work: usize,
 }
 
 impl<'h> Reduction<'h> {
     fn new(history: &'h History) -> Self {
-        let state = |operation: &Operation| match operation.outcome {
+        let inclusion = |operation: &Operation| match operation.outcome {
             Outcome::Done { .. } => Inclusion::Whole,
             Outcome::Unknown if !operation.is_read() => Inclusion::Unknown,
             Outcome::Unknown | Outcome::NotDone => Inclusion::Out,
         };
-        Self { history, state: history.operations().iter().map(state).collect(), work: 0 }
+        Self { history, inclusions: history.operations().iter().map(inclusion).collect(), work: 0 }
     }
 
     /// Removes as much as possible, first in large groups, then one by one.
     fn reduce(&mut self, order: RemovalOrder) {
         let history = self.history;
-        let mut chunk_size = self.state.len().next_power_of_two();
+        let mut chunk_size = self.inclusions.len().next_power_of_two();
         while chunk_size > 0 && self.work < WORK_MAX {
             let mut whole: Vec<usize> =
-                (0..self.state.len()).filter(|id| self.state[*id] == Inclusion::Whole).collect();
-            let writes = |id: &usize| weaker(&history.operations()[*id]) == Inclusion::Unknown;
+                (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Whole).collect();
+            let writes = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
-                RemovalOrder::Early => {}
-                RemovalOrder::Late => whole.reverse(),
-                RemovalOrder::Reads => whole.sort_by_key(writes),
-                RemovalOrder::Writes => whole.sort_by_key(|id| !writes(id)),
+                RemovalOrder::EarliestFirst => {}
+                RemovalOrder::LatestFirst => whole.reverse(),
+                RemovalOrder::ReadsFirst => whole.sort_by_key(writes),
+                RemovalOrder::WritesFirst => whole.sort_by_key(|id| !writes(id)),
             }
             for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
-                    self.attempt(|state| chunk.iter().for_each(|id| state[*id] = weaker(&history.operations()[*id])));
+                    self.attempt(|inclusions| {
+                        chunk.iter().for_each(|id| inclusions[*id] = weakened_inclusion(&history.operations()[*id]))
+                    });
                 }
             }
             chunk_size /= 2;
@@ -126,30 +130,30 @@ impl<'h> Reduction<'h> {
 
     /// The size of the contradiction: first the number of operations, then the number of those with a known outcome.
     fn size(&self) -> (usize, usize) {
-        let count = |inclusion: Inclusion| self.state.iter().filter(|state| **state == inclusion).count();
+        let count = |inclusion: Inclusion| self.inclusions.iter().filter(|it| **it == inclusion).count();
         (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
     }
 
     /// Keeps a change if the remaining operations still contradict each other.
     fn attempt(&mut self, change: impl FnOnce(&mut [Inclusion])) {
-        let mut state = self.state.clone();
-        change(&mut state);
-        leave_out_unseen(self.history, &mut state);
-        self.work += state.iter().filter(|state| **state != Inclusion::Out).count() + state.len() / 8;
-        if state != self.state && is_illegal(&self.build(&state).0) {
-            self.state = state;
+        let mut inclusions = self.inclusions.clone();
+        change(&mut inclusions);
+        leave_out_unseen(self.history, &mut inclusions);
+        self.work += inclusions.iter().filter(|it| **it != Inclusion::Out).count() + inclusions.len() / 8;
+        if inclusions != self.inclusions && is_illegal(&self.build(&inclusions).0) {
+            self.inclusions = inclusions;
         }
     }
 
-    fn build(&self, state: &[Inclusion]) -> (History, Vec<usize>) {
-        let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
-        let unknown = |id: &usize| state[*id] == Inclusion::Unknown;
+    fn build(&self, inclusions: &[Inclusion]) -> (History, Vec<usize>) {
+        let kept: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+        let unknown = |id: &usize| inclusions[*id] == Inclusion::Unknown;
         (self.history.weakened(&kept, &kept.iter().map(unknown).collect::<Vec<_>>()), kept)
     }
 
     fn finish(self, layer: Layer) -> Illegal {
-        let (shrunk, operations) = self.build(&self.state);
-        let unknown = self.state.iter().filter(|state| **state == Inclusion::Unknown).count();
+        let (shrunk, operations) = self.build(&self.inclusions);
+        let unknown = self.inclusions.iter().filter(|it| **it == Inclusion::Unknown).count();
         let finding = match naive::order_within(&shrunk, STATES_MAX) {
             Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
             Err(naive::OrderError::Undecided(_)) => {
@@ -159,7 +163,7 @@ impl<'h> Reduction<'h> {
         };
         let caveat = match unknown {
             0 => String::new(),
-            _ => format!(", even if {unknown} of them took effect at any time after their begin or never"),
+            _ => format!(", even if {unknown} of them took effect at any time after they began, or never"),
         };
         Illegal { operations, why: format!("{finding}{caveat}, whatever the others do"), layer }
     }

@@ -1,33 +1,33 @@
 //! Counts, for each value, the operations that still need to observe it and the operations that can still write it.
 
 use super::{
-    component::{Action, Component, NONE, Part},
+    component::{Action, CompiledVerb, Component, NONE},
     values::Values,
 };
 
 /// If appends can turn a written value into more than this many observed values, the write counts as a source of all
 /// values.
-const REACH_MAX: u32 = 64;
+const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
     /// For each value: the operations with a known outcome that must observe it.
-    pub hard: Vec<u32>,
+    pub required_readers: Vec<u32>,
     /// For each value: all operations that must observe it to have an effect.
-    pub soft: Vec<u32>,
+    pub all_readers: Vec<u32>,
     /// For each value: the operations that can write it, or can write a value from which appends produce it.
-    pub supply: Vec<u32>,
+    pub producers: Vec<u32>,
     /// For each value: the latest begin event among the operations with a known outcome that must observe it.
-    pub latest: Vec<u64>,
+    pub latest_reader_begin: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
     /// For each operation: the offsets in `values` of its observed values, its written values, and its wildcard keys.
     ranges: Vec<[u32; 3]>,
     values: Vec<u32>,
     /// (value, deadline, operation) for each operation with a known outcome that must observe a value, sorted.
-    lists: Vec<(u32, u64, u32)>,
+    reader_deadlines: Vec<(u32, u64, u32)>,
     is_register: bool,
-    appends: bool,
+    has_appends: bool,
 }
 
 impl Demand {
@@ -35,38 +35,38 @@ impl Demand {
     pub fn new(component: &Component<'_>) -> Self {
         let count = component.values.count();
         let mut demand = Self {
-            hard: vec![0; count],
-            soft: vec![0; count],
-            supply: vec![0; count],
-            latest: vec![0; count],
+            required_readers: vec![0; count],
+            all_readers: vec![0; count],
+            producers: vec![0; count],
+            latest_reader_begin: vec![0; count],
             wildcards: vec![0; component.initial.len()],
             ranges: Vec::with_capacity(component.ops.len() + 1),
             values: Vec::with_capacity(component.ops.len() * 2),
-            lists: Vec::new(),
+            reader_deadlines: Vec::new(),
             is_register: component.is_register,
-            appends: component.values.appends(),
+            has_appends: component.values.has_appends(),
         };
         let mut written_keys = Vec::new();
         for (at, op) in component.ops.iter().enumerate() {
             written_keys.clear();
-            let parts = &component.parts[op.parts.0 as usize..op.parts.1 as usize];
+            let verbs = &component.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
             let begin = demand.values.len();
-            parts.iter().for_each(|part| demand.add_reads(part, &mut written_keys));
+            verbs.iter().for_each(|compiled_verb| demand.add_reads(compiled_verb, &mut written_keys));
             let middle = demand.values.len();
-            parts.iter().for_each(|part| demand.add_writes(part, &component.values));
+            verbs.iter().for_each(|compiled_verb| demand.add_writes(compiled_verb, &component.values));
             let end = demand.values.len();
-            parts.iter().for_each(|part| demand.add_wildcards(part, &component.values));
+            verbs.iter().for_each(|compiled_verb| demand.add_wildcards(compiled_verb, &component.values));
             demand.ranges.push([begin as u32, middle as u32, end as u32]);
             for position in begin..middle {
                 let value = demand.values[position] as usize;
                 if !op.is_unknown() {
-                    demand.latest[value] = demand.latest[value].max(op.earliest);
-                    demand.lists.push((value as u32, op.deadline, at as u32));
+                    demand.latest_reader_begin[value] = demand.latest_reader_begin[value].max(op.earliest);
+                    demand.reader_deadlines.push((value as u32, op.deadline, at as u32));
                 }
             }
         }
         demand.ranges.push([demand.values.len() as u32; 3]);
-        demand.lists.sort_unstable();
+        demand.reader_deadlines.sort_unstable();
         for (at, op) in component.ops.iter().enumerate() {
             demand.flip(at, false, !op.is_unknown());
         }
@@ -74,58 +74,58 @@ impl Demand {
     }
 
     /// Adds the values that a verb must observe, except those written earlier by the same operation.
-    fn add_reads(&mut self, part: &Part<'_>, written_keys: &mut Vec<u32>) {
-        match part {
-            Part::Key(key, action) => {
+    fn add_reads(&mut self, compiled_verb: &CompiledVerb<'_>, written_keys: &mut Vec<u32>) {
+        match compiled_verb {
+            CompiledVerb::Key(key, action) => {
                 if written_keys.contains(key) {
                     return;
                 }
                 match action {
-                    Action::Is(value) | Action::Swap(value, _) | Action::MaybeSwap(value, _) => {
+                    Action::Expect(value) | Action::Swap(value, _) | Action::MaybeSwap(value, _) => {
                         self.values.push(*value)
                     }
                     _ => {}
                 }
-                if !matches!(action, Action::Nothing | Action::Is(_) | Action::IsNot(_)) {
+                if !matches!(action, Action::Nothing | Action::Expect(_) | Action::ExpectNot(_)) {
                     written_keys.push(*key);
                 }
             }
-            Part::List { pairs, .. } => {
+            CompiledVerb::List { pairs, .. } => {
                 let seen = pairs.iter().filter(|(key, value)| *value != NONE && !written_keys.contains(key));
                 self.values.extend(seen.map(|(_, value)| *value));
             }
-            Part::Count(_) => {}
+            CompiledVerb::Count(_) => {}
         }
     }
 
-    fn add_writes(&mut self, part: &Part<'_>, values: &Values<'_>) {
-        let Part::Key(key, action) = part else { return };
+    fn add_writes(&mut self, compiled_verb: &CompiledVerb<'_>, values: &Values<'_>) {
+        let CompiledVerb::Key(key, action) = compiled_verb else { return };
         let value = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => *value,
             Action::Remove => Values::missing(*key),
             _ => return,
         };
         self.values.push(value);
-        if self.appends && !self.is_wildcard(value, values) {
-            let (key, from, to) = values.reach(value);
-            let reached = &values.whole(key)[from as usize..to as usize];
+        if self.has_appends && !self.is_wildcard(value, values) {
+            let (key, from, to) = values.reachable_range(value);
+            let reached = &values.observed_numbers(key)[from as usize..to as usize];
             self.values.extend(reached.iter().filter(|reached| **reached != value));
         }
     }
 
     /// Whether appends can turn this value into so many others that it counts as a source of all values.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
-        let (_, from, to) = values.reach(value);
-        to - from > REACH_MAX || value == Values::missing(values.reach(value).0)
+        let (_, from, to) = values.reachable_range(value);
+        to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)
     }
 
-    fn add_wildcards(&mut self, part: &Part<'_>, values: &Values<'_>) {
-        let Part::Key(key, action) = part else { return };
+    fn add_wildcards(&mut self, compiled_verb: &CompiledVerb<'_>, values: &Values<'_>) {
+        let CompiledVerb::Key(key, action) = compiled_verb else { return };
         let is_wildcard = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => {
-                self.appends && self.is_wildcard(*value, values)
+                self.has_appends && self.is_wildcard(*value, values)
             }
-            Action::Remove => self.appends,
+            Action::Remove => self.has_appends,
             // The append might extend a value that the same operation has written.
             Action::Append(_) => !self.is_register,
             _ => false,
@@ -136,48 +136,51 @@ impl Demand {
     }
 
     /// Updates the counts when an operation takes effect, or when this is undone.
-    pub fn flip(&mut self, op: usize, taken: bool, known: bool) {
+    pub fn flip(&mut self, op: usize, is_taken: bool, is_required: bool) {
         let [begin, middle, end] = self.ranges[op];
         let next = self.ranges[op + 1][0];
-        let adjust = |count: &mut u32| *count = if taken { *count - 1 } else { *count + 1 };
+        let adjust = |count: &mut u32| *count = if is_taken { *count - 1 } else { *count + 1 };
         for position in begin..middle {
             let value = self.values[position as usize] as usize;
-            adjust(&mut self.soft[value]);
-            if known {
-                adjust(&mut self.hard[value]);
+            adjust(&mut self.all_readers[value]);
+            if is_required {
+                adjust(&mut self.required_readers[value]);
             }
         }
-        (middle..end).for_each(|position| adjust(&mut self.supply[self.values[position as usize] as usize]));
+        (middle..end).for_each(|position| adjust(&mut self.producers[self.values[position as usize] as usize]));
         (end..next).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
     /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
-    /// no longer needs to observe a value. Passing `excused` as false undoes this.
-    pub fn excuse(&mut self, op: usize, excused: bool) {
+    /// no longer needs to observe a value. Passing `is_silent` as false undoes this.
+    pub fn set_silent(&mut self, op: usize, is_silent: bool) {
         let [begin, middle, _] = self.ranges[op];
         for position in begin..middle {
-            let hard = &mut self.hard[self.values[position as usize] as usize];
-            *hard = if excused { *hard - 1 } else { *hard + 1 };
+            let required_readers = &mut self.required_readers[self.values[position as usize] as usize];
+            *required_readers = if is_silent { *required_readers - 1 } else { *required_readers + 1 };
         }
     }
 
     /// The values that an operation writes.
-    pub fn supplies(&self, op: usize) -> &[u32] {
+    pub fn written_values(&self, op: usize) -> &[u32] {
         let [_, middle, end] = self.ranges[op];
         &self.values[middle as usize..end as usize]
     }
 
     /// The value that an operation waits for, if only a write of exactly that value can provide it.
-    pub fn producible(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
+    pub fn awaited_value(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
         let [begin, middle, _] = self.ranges[op];
         let first = self.values[begin as usize..middle as usize].first().copied();
-        first.filter(|value| component.is_register && !self.appends && *value != state)
+        first.filter(|value| component.is_register && !self.has_appends && *value != state)
     }
 
     /// Whether an operation must observe this value, but no operation can write it any more.
     pub fn is_unsatisfiable(&self, values: &Values<'_>, value: u32) -> bool {
-        let demanded = self.hard.get(value as usize).is_some_and(|hard| *hard > 0);
-        demanded && !self.appends && self.supply[value as usize] == 0 && self.wildcards[self.key(values, value)] == 0
+        let demanded = self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0);
+        demanded
+            && !self.has_appends
+            && self.producers[value as usize] == 0
+            && self.wildcards[self.key(values, value)] == 0
     }
 
     fn key(&self, values: &Values<'_>, value: u32) -> usize {
@@ -187,24 +190,26 @@ impl Demand {
     /// Whether replacing `old` with `new` leaves an operation without the value that it must observe.
     pub fn is_lost(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
         let lost = |value: u32| {
-            self.hard.get(value as usize).is_some_and(|hard| *hard > 0) && self.supply[value as usize] == 0
+            self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0)
+                && self.producers[value as usize] == 0
         };
-        if !self.appends {
+        if !self.has_appends {
             return lost(old) && self.wildcards[self.key(values, old)] == 0;
         }
-        let (key, from, to) = values.reach(old);
+        let (key, from, to) = values.reachable_range(old);
         if self.wildcards[key as usize] > 0 {
             return false;
         }
-        let (_, kept_from, kept_to) = values.reach(new);
+        let (_, kept_from, kept_to) = values.reachable_range(new);
         let mut positions = (from..to).filter(|position| !(kept_from..kept_to).contains(position));
-        lost(old) && old == Values::missing(key) || positions.any(|position| lost(values.whole(key)[position as usize]))
+        lost(old) && old == Values::missing(key)
+            || positions.any(|position| lost(values.observed_numbers(key)[position as usize]))
     }
 
     /// The earliest deadline, at or after `now`, among the operations that must observe `value`.
     pub fn earliest_deadline(&self, value: usize, now: u64, is_taken: impl Fn(usize) -> bool) -> u64 {
-        let first = self.lists.partition_point(|entry| (entry.0, entry.1) < (value as u32, now));
-        let of_value = self.lists[first..].iter().take_while(|entry| entry.0 == value as u32);
+        let first = self.reader_deadlines.partition_point(|entry| (entry.0, entry.1) < (value as u32, now));
+        let of_value = self.reader_deadlines[first..].iter().take_while(|entry| entry.0 == value as u32);
         of_value.take(8).find(|entry| !is_taken(entry.2 as usize)).map_or(u64::MAX, |entry| entry.1)
     }
 }

@@ -25,7 +25,7 @@ fn key(random: &mut Random, keys: usize) -> Data {
     Data::from(["a", "b", "c"][random.below(keys)])
 }
 
-fn small(random: &mut Random) -> Data {
+fn small_value(random: &mut Random) -> Data {
     Data::from(["0", "1", "2"][random.below(3)])
 }
 
@@ -33,8 +33,10 @@ fn register(random: &mut Random, _: usize) -> Vec<Verb> {
     let key = Data::from("r");
     vec![match random.below(3) {
         0 => Verb::Get { key },
-        1 => Verb::Put { key, value: small(random) },
-        _ => Verb::Cas { key, expected: (!random.percent(25)).then(|| small(random)), value: small(random) },
+        1 => Verb::Put { key, value: small_value(random) },
+        _ => {
+            Verb::Cas { key, expected: (!random.percent(25)).then(|| small_value(random)), value: small_value(random) }
+        }
     }]
 }
 
@@ -49,21 +51,24 @@ fn unique_writes(random: &mut Random, number: usize) -> Vec<Verb> {
 fn kv(random: &mut Random, number: usize) -> Vec<Verb> {
     let key = key(random, 3);
     vec![match random.below(10) {
-        0..3 => {
-            Verb::Put { key, value: if random.percent(50) { small(random) } else { Data::from(&*format!("{number}")) } }
-        }
+        0..3 => Verb::Put {
+            key,
+            value: if random.percent(50) { small_value(random) } else { Data::from(&*format!("{number}")) },
+        },
         3 => Verb::Delete { key },
         4 => Verb::Exists { key },
         5 if random.percent(60) => Verb::Count,
         5 => list(random, key),
-        6 => Verb::Cas { key, expected: (!random.percent(40)).then(|| small(random)), value: small(random) },
+        6 => {
+            Verb::Cas { key, expected: (!random.percent(40)).then(|| small_value(random)), value: small_value(random) }
+        }
         _ => Verb::Get { key },
     }]
 }
 
 fn appends(random: &mut Random, number: usize) -> Vec<Verb> {
     let key = key(random, 2);
-    let value = if random.percent(40) { small(random) } else { Data::from(&*format!("{number}.")) };
+    let value = if random.percent(40) { small_value(random) } else { Data::from(&*format!("{number}.")) };
     vec![match random.below(8) {
         0..3 => Verb::Append { key, value },
         3 => Verb::Put { key, value },

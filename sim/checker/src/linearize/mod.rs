@@ -12,10 +12,10 @@
 //! | search | nothing | exponential in the worst case, with limits on steps and memory |
 //! | [`naive`] | nothing | exponential; for about twenty operations, and as a reference for the others |
 //!
-//! Zones and search process one part of a history at a time, and each part has as few keys as possible ([`blackbox`]).
+//! Zones and search process one component of a history at a time, each with as few keys as possible ([`blackbox`]).
 //!
 //! No layer is trusted when it accepts a history: [`certify`] replays its order against the model, the outcomes and
-//! real time. A rejection names a few operations that contradict each other; contradictions found by zones and search
+//! real time. A rejection lists a few operations that contradict each other; contradictions found by zones and search
 //! are reduced and confirmed by the naive layer. The verdict is *unknown* if every applicable layer has used up its
 //! budget.
 //!
@@ -112,15 +112,15 @@ impl Illegal {
     pub fn describe(&self, history: &History) -> String {
         let mut text = self.why.clone();
         for id in &self.operations {
-            text.push_str(&format!("\n  {id}: {}", Described(&history.operations()[*id])));
+            text.push_str(&format!("\n  {id}: {}", OperationDisplay(&history.operations()[*id])));
         }
         text
     }
 }
 
-struct Described<'a>(&'a Operation);
+struct OperationDisplay<'a>(&'a Operation);
 
-impl fmt::Display for Described<'_> {
+impl fmt::Display for OperationDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Operation { process, request, stale, began, ended, outcome } = self.0;
         let staleness = if *stale { ", however old," } else { "" };
@@ -138,20 +138,20 @@ impl fmt::Display for Described<'_> {
 /// Checks a history and reduces any contradiction to a few operations.
 pub fn check(history: &History) -> Verdict {
     match decide(history) {
-        Verdict::Illegal(illegal) => Verdict::Illegal(narrow(history, illegal)),
+        Verdict::Illegal(illegal) => Verdict::Illegal(shrink_contradiction(history, illegal)),
         verdict => verdict,
     }
 }
 
 /// Reduces a contradiction found by [`decide`] to a few operations and confirms it.
-pub fn narrow(history: &History, illegal: Illegal) -> Illegal {
+pub fn shrink_contradiction(history: &History, illegal: Illegal) -> Illegal {
     match illegal.layer {
         Layer::Zones | Layer::Search => contradiction::shrink(history, &illegal.operations, illegal.layer),
         Layer::Witness | Layer::Revision | Layer::Naive => illegal,
     }
 }
 
-/// Like [`check`], but does not reduce a contradiction: a rejection only names the point where every order gets stuck.
+/// Like [`check`], but does not reduce a contradiction: a rejection only gives the point where every order gets stuck.
 pub fn decide(history: &History) -> Verdict {
     let undecided = match revision::order(history) {
         Ok(order) => return certified_verdict(history, Layer::Revision, order),
@@ -171,7 +171,7 @@ pub fn decide(history: &History) -> Verdict {
             }
         }
         Err(blackbox::OrderError::Illegal(operations, layer)) => {
-            let why = "no order gets past the end of the last of these".into();
+            let why = "every order gets stuck at the end of the last of these operations".into();
             Verdict::Illegal(Illegal { operations, why, layer })
         }
         Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{undecided}; {why}") },
@@ -229,7 +229,11 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
             });
         }
         if let Some(before) = latest_begin.filter(|before| operations[*before].earliest() > operation.deadline()) {
-            return Err(Illegal { operations: vec![before, id], why: AFTER_ITS_END.into(), layer: Layer::Witness });
+            return Err(Illegal {
+                operations: vec![before, id],
+                why: REAL_TIME_VIOLATION.into(),
+                layer: Layer::Witness,
+            });
         }
         if latest_begin.is_none_or(|before| operations[before].earliest() < operation.earliest()) {
             latest_begin = Some(id);
@@ -249,7 +253,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
 }
 
 /// The explanation given when an order violates real time.
-const AFTER_ITS_END: &str = "the second took effect after the first, yet ended before the first began";
+const REAL_TIME_VIOLATION: &str = "the second took effect after the first, yet ended before the first began";
 
 /// Executes operations on the model and compares the answers.
 struct Replay<'a> {
@@ -278,7 +282,13 @@ struct Mismatch {
 
 impl<'a> Replay<'a> {
     fn new(history: &'a History) -> Self {
-        Self { history, store: Store::holding(history.initial()), answers: Vec::new(), undo: Vec::new(), steps: 0 }
+        Self {
+            history,
+            store: Store::with_initial_keys(history.initial()),
+            answers: Vec::new(),
+            undo: Vec::new(),
+            steps: 0,
+        }
     }
 
     fn savepoint(&self) -> Savepoint {
@@ -328,7 +338,7 @@ impl Mismatch {
         let (revision, answers) = (self.revision, &self.answers);
         Illegal {
             operations: involved,
-            why: format!("the last of these must have been answered {answers:?} of revision {revision}"),
+            why: format!("the last of these operations should have returned {answers:?} at revision {revision}"),
             layer: Layer::Revision,
         }
     }

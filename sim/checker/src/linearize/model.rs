@@ -33,7 +33,7 @@ pub struct Change {
 
 impl Store {
     /// A store that contains these keys from the beginning, at revision 0.
-    pub fn holding(initial: &BTreeMap<Data, Data>) -> Store {
+    pub fn with_initial_keys(initial: &BTreeMap<Data, Data>) -> Store {
         let metadata = Metadata { created: 0, modified: 0, version: 1 };
         let entry = |(key, value): (&Data, &Data)| (key.clone(), KeyState { value: value.clone(), metadata });
         Store { entries: initial.iter().map(entry).collect(), revision: 0 }

@@ -47,14 +47,14 @@ pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, 
         states_max,
         visited: BTreeSet::new(),
         order: Vec::new(),
-        longest: Vec::new(),
+        longest_order: Vec::new(),
     };
     match search.explore(0) {
         SearchResult::Order => Ok(search.order),
         SearchResult::OverBudget => {
             Err(OrderError::Undecided(format!("an exhaustive search went past {states_max} states")))
         }
-        SearchResult::Nothing => Err(OrderError::Illegal(search.illegal())),
+        SearchResult::NoOrder => Err(OrderError::Illegal(search.illegal())),
     }
 }
 
@@ -67,12 +67,12 @@ struct Search<'a> {
     visited: BTreeSet<(u32, Store)>,
     order: Vec<usize>,
     /// The longest order that could be replayed.
-    longest: Vec<usize>,
+    longest_order: Vec<usize>,
 }
 
 enum SearchResult {
     Order,
-    Nothing,
+    NoOrder,
     OverBudget,
 }
 
@@ -84,14 +84,14 @@ impl Search<'_> {
         // An operation that begins after another one's end cannot come before it.
         let deadline = remaining.clone().map(|position| operations[self.candidates[position]].deadline()).min();
         let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return SearchResult::Order };
-        if self.order.len() > self.longest.len() {
-            self.longest.clone_from(&self.order);
+        if self.order.len() > self.longest_order.len() {
+            self.longest_order.clone_from(&self.order);
         }
         if self.visited.len() >= self.states_max {
             return SearchResult::OverBudget;
         }
         if !self.visited.insert((taken, self.replay.store.clone())) {
-            return SearchResult::Nothing;
+            return SearchResult::NoOrder;
         }
         for position in remaining {
             let id = self.candidates[position];
@@ -102,22 +102,22 @@ impl Search<'_> {
             if self.replay.step(id).is_ok() {
                 self.order.push(id);
                 match self.explore(taken | 1 << position) {
-                    SearchResult::Nothing => self.order.pop(),
+                    SearchResult::NoOrder => self.order.pop(),
                     found => return found,
                 };
             }
             self.replay.roll_back_to(savepoint);
         }
-        SearchResult::Nothing
+        SearchResult::NoOrder
     }
 
     /// The operations that could have followed the longest order, but did not fit.
     fn illegal(&self) -> Illegal {
         let operations = self.replay.history.operations();
-        let remaining = || self.candidates.iter().copied().filter(|id| !self.longest.contains(id));
+        let remaining = || self.candidates.iter().copied().filter(|id| !self.longest_order.contains(id));
         let deadline = remaining().map(|id| operations[id].deadline()).min().unwrap_or(u64::MAX);
         let stuck = remaining().filter(|id| operations[*id].earliest() <= deadline).collect();
-        let why = format!("after the order {:?} none of these can be next", self.longest);
+        let why = format!("after the order {:?} none of these can be next", self.longest_order);
         Illegal { operations: stuck, why, layer: Layer::Naive }
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
 
-use super::{AFTER_ITS_END, Illegal, Layer, Mismatch, Replay, Savepoint};
+use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
@@ -99,7 +99,7 @@ fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     for step in steps {
         let Step::Known(id) = *step else { continue };
         if let Some(before) = latest.filter(|before| operations[*before].earliest() > operations[id].deadline()) {
-            let why = format!("by their revisions, {AFTER_ITS_END}");
+            let why = format!("by their revisions, {REAL_TIME_VIOLATION}");
             return Err(Illegal { operations: vec![before, id], why, layer: Layer::Revision });
         }
         if latest.is_none_or(|before| operations[before].earliest() < operations[id].earliest()) {
@@ -117,11 +117,11 @@ struct Search<'a> {
     steps: Vec<Step>,
     /// For each gap: operations that could fill it, most likely first.
     fillers: BTreeMap<u64, Vec<usize>>,
-    used: Vec<bool>,
+    is_used: Vec<bool>,
     order: Vec<usize>,
-    open: Vec<Choice>,
+    choices: Vec<Choice>,
     /// The contradiction that was found farthest into the order, with its position.
-    farthest: Option<(usize, Illegal)>,
+    farthest_contradiction: Option<(usize, Illegal)>,
 }
 
 /// A gap and the operation chosen to fill it.
@@ -141,9 +141,9 @@ impl<'a> Search<'a> {
         Self {
             replay: Replay::new(history),
             order: Vec::with_capacity(steps.len()),
-            used: vec![false; history.operations().len()],
-            open: Vec::new(),
-            farthest: None,
+            is_used: vec![false; history.operations().len()],
+            choices: Vec::new(),
+            farthest_contradiction: None,
             fillers,
             steps,
         }
@@ -158,7 +158,7 @@ impl<'a> Search<'a> {
                 Step::Gap(revision) => self.fill(at, revision, 0, self.replay.savepoint()),
             };
             if !advanced && !self.backtrack() {
-                let (_, illegal) = self.farthest.expect("a search ends at a contradiction");
+                let (_, illegal) = self.farthest_contradiction.expect("a search ends at a contradiction");
                 return Err(OrderError::Illegal(illegal));
             }
             if self.replay.steps > budget {
@@ -186,14 +186,14 @@ impl<'a> Search<'a> {
     fn fill(&mut self, at: usize, revision: u64, from: usize, savepoint: Savepoint) -> bool {
         for filler in from..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
-            if self.used[id] || self.has_tried_equal(revision, filler) {
+            if self.is_used[id] || self.has_tried_equal(revision, filler) {
                 continue;
             }
             let fits = self.replay.step(id).is_ok();
             if fits && self.replay.store.revision() == revision {
-                self.used[id] = true;
+                self.is_used[id] = true;
                 self.order.push(id);
-                self.open.push(Choice { step: at, filler, savepoint });
+                self.choices.push(Choice { step: at, filler, savepoint });
                 return true;
             }
             self.replay.roll_back_to(savepoint);
@@ -217,14 +217,14 @@ impl<'a> Search<'a> {
         let operations = self.replay.history.operations();
         let fillers = &self.fillers[&revision];
         let request = &operations[fillers[filler]].request;
-        fillers[..filler].iter().any(|id| !self.used[*id] && operations[*id].request == *request)
+        fillers[..filler].iter().any(|id| !self.is_used[*id] && operations[*id].request == *request)
     }
 
     /// Undoes the latest choice and makes the next one. Returns false if there is none left.
     fn backtrack(&mut self) -> bool {
-        while let Some(Choice { step, filler, savepoint }) = self.open.pop() {
+        while let Some(Choice { step, filler, savepoint }) = self.choices.pop() {
             let Step::Gap(revision) = self.steps[step] else { unreachable!("choices are made at gaps") };
-            self.used[self.fillers[&revision][filler]] = false;
+            self.is_used[self.fillers[&revision][filler]] = false;
             self.order.truncate(step);
             self.replay.roll_back_to(savepoint);
             if self.fill(step, revision, filler + 1, savepoint) {
@@ -240,8 +240,8 @@ impl<'a> Search<'a> {
 
     /// Keeps the contradiction that is farthest into the order. It is the best explanation if no order is found.
     fn record_contradiction(&mut self, at: usize, illegal: impl FnOnce(&Self) -> Illegal) {
-        if self.farthest.as_ref().is_none_or(|(farthest, _)| at > *farthest) {
-            self.farthest = Some((at, illegal(self)));
+        if self.farthest_contradiction.as_ref().is_none_or(|(position, _)| at > *position) {
+            self.farthest_contradiction = Some((at, illegal(self)));
         }
     }
 }

@@ -18,7 +18,7 @@
 //!   operation must write it.
 
 use super::{
-    component::{Action, Component, NONE, Op, Part},
+    component::{Action, CompiledVerb, Component, NONE, Op},
     demand::Demand,
     space::{Space, mix},
     visited::Visited,
@@ -35,7 +35,7 @@ pub enum SearchResult {
     /// An order of operations, by their numbers in the history.
     Order(Vec<usize>),
     /// No order can continue past the end of this operation.
-    Nothing(usize),
+    NoOrder(usize),
     /// The search is too large.
     OverBudget,
 }
@@ -48,7 +48,7 @@ enum UndoEntry {
     End(u32, bool),
     Take(u32),
     /// The end of an operation that took effect silently.
-    Retire(u32),
+    SilentEnd(u32),
     Silent(u32),
 }
 
@@ -56,7 +56,7 @@ enum UndoEntry {
 struct ChoicePoint {
     event: usize,
     state: u32,
-    log: usize,
+    undo_log: usize,
     /// The range of this choice's entries in `candidates`, and the next one to try.
     first: usize,
     next: usize,
@@ -69,8 +69,9 @@ pub struct Search<'c, 'h> {
     space: Space,
     /// Beginnings and ends of operations in order; ends have the top bit set.
     events: Vec<u32>,
+    /// For each operation: its bit position in the bit sets while it is pending.
     slot: Vec<u32>,
-    owner: Vec<u32>,
+    op_in_slot: Vec<u32>,
     /// Bit sets by slot: pending observers, pending writers, operations in effect, and operations that may end
     /// silently.
     observers: Vec<u64>,
@@ -78,10 +79,10 @@ pub struct Search<'c, 'h> {
     taken: Vec<u64>,
     silent: Vec<u64>,
     /// Slots of operations with a known outcome, which must take effect.
-    known: Vec<u64>,
+    known_outcome: Vec<u64>,
     /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
     /// operations.
-    is_simple: bool,
+    is_simple_register: bool,
     /// Whether any operation observes only that a key does not have some value, or counts keys regardless of their
     /// values.
     observes_inequality: bool,
@@ -90,27 +91,31 @@ pub struct Search<'c, 'h> {
     /// A hash of the pending operations with a known outcome that have already taken effect.
     hash: u64,
     demand: Demand,
-    log: Vec<UndoEntry>,
-    frames: Vec<ChoicePoint>,
+    undo_log: Vec<UndoEntry>,
+    choice_points: Vec<ChoicePoint>,
     /// Candidates of all choices; `u32::MAX` stands for a silent end.
     candidates: Vec<(u64, u32)>,
     visited: Visited,
-    stamps: Vec<(u32, u32)>,
-    stamp: u32,
+    /// For each class of operations: the last `collection_number` with a candidate of it, and that candidate's index.
+    class_candidates: Vec<(u32, u32)>,
+    /// Incremented for each collection of candidates.
+    collection_number: u32,
     steps: u64,
-    farthest: usize,
+    farthest_event: usize,
 }
 
 /// The bit that marks the end of an operation among events.
-const END: u32 = 1 << 31;
+const END_BIT: u32 = 1 << 31;
 
 impl<'c, 'h> Search<'c, 'h> {
     /// Searches for an order of one component.
     pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
-        let is_impossible =
-            |op: &Op| component.parts[op.parts.0 as usize..op.parts.1 as usize].contains(&Part::Key(0, Action::Never));
+        let is_impossible = |op: &Op| {
+            component.verbs[op.verbs.0 as usize..op.verbs.1 as usize]
+                .contains(&CompiledVerb::Key(0, Action::Impossible))
+        };
         if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && is_impossible(op)) {
-            return SearchResult::Nothing(op.id);
+            return SearchResult::NoOrder(op.id);
         }
         let (space, state) = Space::new(component);
         let events = events(component);
@@ -122,29 +127,38 @@ impl<'c, 'h> Search<'c, 'h> {
             space,
             events,
             slot,
-            owner: vec![NONE; slots],
+            op_in_slot: vec![NONE; slots],
             observers: vec![0; words],
             writers: vec![0; words],
             taken: vec![0; words],
             silent: vec![0; words],
-            known: vec![0; words],
-            is_simple: component.is_register
-                && !component.parts.iter().any(|part| {
-                    matches!(part, Part::Key(_, Action::Remove | Action::Append(_) | Action::MaybeSwap(..)))
+            known_outcome: vec![0; words],
+            is_simple_register: component.is_register
+                && !component.verbs.iter().any(|compiled_verb| {
+                    matches!(
+                        compiled_verb,
+                        CompiledVerb::Key(_, Action::Remove | Action::Append(_) | Action::MaybeSwap(..))
+                    )
                 }),
-            observes_inequality: component.parts.iter().any(|part| {
-                matches!(part, Part::Key(_, Action::IsNot(_) | Action::Remove) | Part::Count(_) | Part::List { .. })
+            observes_inequality: component.verbs.iter().any(|compiled_verb| {
+                matches!(
+                    compiled_verb,
+                    CompiledVerb::Key(_, Action::ExpectNot(_) | Action::Remove)
+                        | CompiledVerb::Count(_)
+                        | CompiledVerb::List { .. }
+                )
             }),
-            has_complex_writers: !component.is_register || component.parts.contains(&Part::Key(0, Action::Remove)),
+            has_complex_writers: !component.is_register
+                || component.verbs.contains(&CompiledVerb::Key(0, Action::Remove)),
             hash: 0,
-            log: Vec::with_capacity(component.ops.len() * 4),
-            frames: Vec::new(),
+            undo_log: Vec::with_capacity(component.ops.len() * 4),
+            choice_points: Vec::new(),
             candidates: Vec::new(),
             visited: Visited::new(words),
-            stamps: vec![(0, 0); classes as usize * 2],
-            stamp: 0,
+            class_candidates: vec![(0, 0); classes as usize * 2],
+            collection_number: 0,
             steps: 0,
-            farthest: 0,
+            farthest_event: 0,
             component,
         };
         search.explore(state, budget)
@@ -153,24 +167,25 @@ impl<'c, 'h> Search<'c, 'h> {
     fn explore(&mut self, mut state: u32, budget: u64) -> SearchResult {
         let mut event = 0;
         loop {
-            event = self.walk(event, state);
+            event = self.advance_to_choice(event, state);
             let Some(&end) = self.events.get(event) else { return SearchResult::Order(self.order()) };
             if self.steps > budget || self.visited.words.len() > WORDS_MAX || self.space.is_full() {
                 return SearchResult::OverBudget;
             }
-            self.farthest = self.farthest.max(event);
+            self.farthest_event = self.farthest_event.max(event);
             let first = self.candidates.len();
-            if !self.visited.check_and_insert(event, state, self.hash, [&self.taken, &self.silent, &self.known]) {
-                self.collect_candidates((end & !END) as usize, state);
+            if !self.visited.check_and_insert(event, state, self.hash, [&self.taken, &self.silent, &self.known_outcome])
+            {
+                self.collect_candidates((end & !END_BIT) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
-            let (log, end) = (self.log.len(), self.candidates.len());
-            self.frames.push(ChoicePoint { event, state, log, first, next: first, end });
+            let (undo_log, end) = (self.undo_log.len(), self.candidates.len());
+            self.choice_points.push(ChoicePoint { event, state, undo_log, first, next: first, end });
             match self.next_choice() {
                 Some(position) => (event, state) = position,
                 None => {
-                    let stuck = self.events[self.farthest] & !END;
-                    return SearchResult::Nothing(self.component.ops[stuck as usize].id);
+                    let stuck = self.events[self.farthest_event] & !END_BIT;
+                    return SearchResult::NoOrder(self.component.ops[stuck as usize].id);
                 }
             }
         }
@@ -179,18 +194,18 @@ impl<'c, 'h> Search<'c, 'h> {
     /// Tries the next remaining candidate, backtracking if needed. Returns the event and the state to continue with.
     fn next_choice(&mut self) -> Option<(usize, u32)> {
         loop {
-            let frame = self.frames.last_mut()?;
-            let (event, state, log) = (frame.event, frame.state, frame.log);
-            if frame.next == frame.end {
-                self.candidates.truncate(frame.first);
-                self.frames.pop();
+            let choice_point = self.choice_points.last_mut()?;
+            let (event, state, undo_log) = (choice_point.event, choice_point.state, choice_point.undo_log);
+            if choice_point.next == choice_point.end {
+                self.candidates.truncate(choice_point.first);
+                self.choice_points.pop();
                 continue;
             }
-            let (_, candidate) = self.candidates[frame.next];
-            frame.next += 1;
-            self.undo(log);
+            let (_, candidate) = self.candidates[choice_point.next];
+            choice_point.next += 1;
+            self.undo(undo_log);
             let next = match candidate {
-                NONE => self.retire((self.events[event] & !END) as usize, state),
+                NONE => self.end_silently((self.events[event] & !END_BIT) as usize, state),
                 op => self.perform(op as usize, state),
             };
             if let Some(state) = next {
@@ -201,15 +216,15 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Processes events up to the end of an operation that has not taken effect, or until none is left. Returns the
     /// position at which it stopped.
-    fn walk(&mut self, mut event: usize, state: u32) -> usize {
+    fn advance_to_choice(&mut self, mut event: usize, state: u32) -> usize {
         while let Some(&encoded) = self.events.get(event) {
-            let op = (encoded & !END) as usize;
+            let op = (encoded & !END_BIT) as usize;
             let (word, bit) = word_and_bit(self.slot[op]);
-            if encoded & END == 0 {
+            if encoded & END_BIT == 0 {
                 self.begin(op, state);
             } else if self.taken[word] & bit != 0 {
                 let was_silent = self.silent[word] & bit != 0;
-                self.log.push(UndoEntry::End(op as u32, was_silent));
+                self.undo_log.push(UndoEntry::End(op as u32, was_silent));
                 self.leave(op);
             } else {
                 return event;
@@ -220,7 +235,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn begin(&mut self, op: usize, state: u32) {
-        self.log.push(UndoEntry::Begin(op as u32));
+        self.undo_log.push(UndoEntry::Begin(op as u32));
         self.enter(op);
         self.steps += 1;
         if self.space.step(self.component, op, state) == Some(state) {
@@ -240,12 +255,13 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Handles every pending operation that fits a new state without changing it.
-    fn settle(&mut self, state: u32) {
+    fn handle_no_ops(&mut self, state: u32) {
         for word in 0..self.taken.len() {
-            let mut untaken =
-                (self.observers[word] | self.writers[word] & self.known[word] & !self.silent[word]) & !self.taken[word];
+            let mut untaken = (self.observers[word]
+                | self.writers[word] & self.known_outcome[word] & !self.silent[word])
+                & !self.taken[word];
             while let Some(bit) = pop_lowest_bit(&mut untaken) {
-                let op = self.owner[word * 64 + bit] as usize;
+                let op = self.op_in_slot[word * 64 + bit] as usize;
                 self.steps += 1;
                 if self.space.step(self.component, op, state) == Some(state) {
                     self.handle_no_op(op);
@@ -257,32 +273,32 @@ impl<'c, 'h> Search<'c, 'h> {
     /// Collects the possible next steps when an operation ends that has not taken effect yet.
     fn collect_candidates(&mut self, ending: usize, state: u32) {
         let (word, bit) = word_and_bit(self.slot[ending]);
-        let may_retire = self.silent[word] & bit != 0;
-        if may_retire {
+        let may_end_silently = self.silent[word] & bit != 0;
+        if may_end_silently {
             self.candidates.push((0, NONE));
             // If no operation needs the written value, or the removal of the old value, ending silently is the only
             // choice.
-            let resets = self.component.ops[ending].resets != NONE && !self.observes_inequality;
-            let is_needed = |value: &u32| match self.component.values.appends() {
+            let overwrites = self.component.ops[ending].overwritten_key != NONE && !self.observes_inequality;
+            let is_needed = |value: &u32| match self.component.values.has_appends() {
                 true => !self.component.values.is_junk(*value),
-                false => self.demand.soft[*value as usize] > 0,
+                false => self.demand.all_readers[*value as usize] > 0,
             };
-            let may_wait = !self.demand.supplies(ending).iter().any(is_needed);
-            if resets && may_wait && !self.absorbs(ending) {
+            let may_wait = !self.demand.written_values(ending).iter().any(is_needed);
+            if overwrites && may_wait && !self.absorbs(ending) {
                 return;
             }
         }
         let first = self.candidates.len();
         let now = self.component.ops[ending].deadline;
-        let awaited_value = self.demand.producible(ending, state, self.component);
+        let awaited_value = self.demand.awaited_value(ending, state, self.component);
         let mut has_producer = awaited_value.is_none();
-        self.stamp += 1;
+        self.collection_number += 1;
         for word in 0..self.taken.len() {
             let mut untaken = self.writers[word] & !self.taken[word];
             while let Some(bit) = pop_lowest_bit(&mut untaken) {
-                let op = self.owner[word * 64 + bit] as usize;
+                let op = self.op_in_slot[word * 64 + bit] as usize;
                 let is_silent = self.silent[word] >> bit & 1;
-                has_producer |= awaited_value.is_some_and(|value| self.demand.supplies(op).contains(&value));
+                has_producer |= awaited_value.is_some_and(|value| self.demand.written_values(op).contains(&value));
                 self.steps += 1;
                 let Some(next) = self.space.step(self.component, op, state) else { continue };
                 // A write of the current value only affects earlier pending writes, which it may absorb.
@@ -290,25 +306,26 @@ impl<'c, 'h> Search<'c, 'h> {
                 if next == state && !absorbs {
                     continue;
                 }
-                let &Op { deadline, class, blind, .. } = &self.component.ops[op];
+                let &Op { deadline, class, blind_write_key, .. } = &self.component.ops[op];
                 // A write whose value nobody needs can be postponed, unless it affects other operations. A write with a
                 // known outcome is postponed only if a later write can absorb it.
-                let can_wait = op != ending && (deadline == u64::MAX || blind != NONE && self.is_simple);
+                let can_wait =
+                    op != ending && (deadline == u64::MAX || blind_write_key != NONE && self.is_simple_register);
                 if can_wait && !absorbs && !self.is_wanted(state, next) {
                     continue;
                 }
                 // Of equal operations, the one with the earlier deadline goes first: the others can do the same later.
                 // Operations count as equal only if both or neither may end silently.
                 let class = class as usize * 2 + is_silent as usize;
-                let (stamp, at) = self.stamps[class];
-                if stamp == self.stamp {
+                let (collected_in, at) = self.class_candidates[class];
+                if collected_in == self.collection_number {
                     let other = self.candidates[at as usize].1 as usize;
                     if (deadline, op) < (self.component.ops[other].deadline, other) {
                         self.candidates[at as usize] = (self.priority(op, state, next, now), op as u32);
                     }
                     continue;
                 }
-                self.stamps[class] = (self.stamp, self.candidates.len() as u32);
+                self.class_candidates[class] = (self.collection_number, self.candidates.len() as u32);
                 self.candidates.push((self.priority(op, state, next, now), op as u32));
             }
         }
@@ -319,22 +336,23 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Whether a write lets another pending write take effect silently just before it.
     fn absorbs(&self, op: usize) -> bool {
-        let key = self.component.ops[op].resets;
+        let key = self.component.ops[op].overwritten_key;
         key != NONE
             && (0..self.taken.len()).any(|word| {
-                let mut pending = self.writers[word] & self.known[word] & !self.silent[word] & !self.taken[word];
-                let others =
-                    std::iter::from_fn(|| pop_lowest_bit(&mut pending)).map(|bit| self.owner[word * 64 + bit] as usize);
-                others.into_iter().any(|other| other != op && self.component.ops[other].blind == key)
+                let mut pending =
+                    self.writers[word] & self.known_outcome[word] & !self.silent[word] & !self.taken[word];
+                let others = std::iter::from_fn(|| pop_lowest_bit(&mut pending))
+                    .map(|bit| self.op_in_slot[word * 64 + bit] as usize);
+                others.into_iter().any(|other| other != op && self.component.ops[other].blind_write_key == key)
             })
     }
 
     /// Whether any operation needs the state `to`, or needs the state to differ from `from`.
     fn is_wanted(&mut self, from: u32, to: u32) -> bool {
-        let appends = self.component.values.appends();
+        let appends = self.component.values.has_appends();
         let wanted = |value: u32| match appends {
             true => !self.component.values.is_junk(value),
-            false => self.demand.soft[value as usize] > 0,
+            false => self.demand.all_readers[value as usize] > 0,
         };
         // With several keys, it may take several steps to reach a required number of keys, or values that all differ
         // from the excluded ones.
@@ -351,7 +369,7 @@ impl<'c, 'h> Search<'c, 'h> {
         for word in 0..self.taken.len() {
             let mut untaken = self.observers[word] & !self.taken[word];
             while let Some(bit) = pop_lowest_bit(&mut untaken) {
-                let op = self.owner[word * 64 + bit] as usize;
+                let op = self.op_in_slot[word * 64 + bit] as usize;
                 self.steps += 1;
                 if self.space.step(self.component, op, to) == Some(to) {
                     return true;
@@ -361,7 +379,7 @@ impl<'c, 'h> Search<'c, 'h> {
             // are checked here.
             let mut untaken = if self.has_complex_writers { self.writers[word] & !self.taken[word] } else { 0 };
             while let Some(bit) = pop_lowest_bit(&mut untaken) {
-                let op = self.owner[word * 64 + bit] as usize;
+                let op = self.op_in_slot[word * 64 + bit] as usize;
                 self.steps += 1;
                 let fits = self.space.step(self.component, op, from).is_some();
                 if !fits && self.space.step(self.component, op, to).is_some() {
@@ -377,13 +395,13 @@ impl<'c, 'h> Search<'c, 'h> {
     /// deadline of an observer decides.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
-        if self.component.values.appends() {
+        if self.component.values.has_appends() {
             return priority;
         }
         for (_, value) in self.space.changes(from, to) {
             let value = value as usize;
-            if self.demand.hard[value] > 0 {
-                if self.demand.supply[value] == 1 && self.demand.latest[value] <= now {
+            if self.demand.required_readers[value] > 0 {
+                if self.demand.producers[value] == 1 && self.demand.latest_reader_begin[value] <= now {
                     return 1;
                 }
                 priority = priority.min(self.demand.earliest_deadline(value, now, |op| self.is_taken(op)));
@@ -395,19 +413,20 @@ impl<'c, 'h> Search<'c, 'h> {
     fn is_taken(&self, op: usize) -> bool {
         let slot = self.slot[op];
         let (word, bit) = word_and_bit(slot);
-        self.owner[slot as usize] == op as u32 && self.taken[word] & bit != 0
+        self.op_in_slot[slot as usize] == op as u32 && self.taken[word] & bit != 0
     }
 
     /// Applies an operation. Returns the new state, or `None` if this leads to a dead end.
     fn perform(&mut self, op: usize, state: u32) -> Option<u32> {
         let next = self.space.step(self.component, op, state)?;
-        let resets = self.component.ops[op].resets;
-        if resets != NONE {
+        let overwritten_key = self.component.ops[op].overwritten_key;
+        if overwritten_key != NONE {
             for word in 0..self.taken.len() {
-                let mut pending = self.writers[word] & self.known[word] & !self.silent[word] & !self.taken[word];
+                let mut pending =
+                    self.writers[word] & self.known_outcome[word] & !self.silent[word] & !self.taken[word];
                 while let Some(bit) = pop_lowest_bit(&mut pending) {
-                    let other = self.owner[word * 64 + bit] as usize;
-                    if self.component.ops[other].blind == resets && other != op {
+                    let other = self.op_in_slot[word * 64 + bit] as usize;
+                    if self.component.ops[other].blind_write_key == overwritten_key && other != op {
                         self.mark_silent(other);
                     }
                 }
@@ -417,32 +436,32 @@ impl<'c, 'h> Search<'c, 'h> {
         if self.space.changes(state, next).any(|(old, new)| self.demand.is_lost(&self.component.values, old, new)) {
             return None;
         }
-        self.settle(next);
+        self.handle_no_ops(next);
         Some(next)
     }
 
     /// Ends a silent operation, by deciding that it took effect when it was marked.
-    fn retire(&mut self, op: usize, state: u32) -> Option<u32> {
+    fn end_silently(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
-        self.log.push(UndoEntry::Retire(op as u32));
+        self.undo_log.push(UndoEntry::SilentEnd(op as u32));
         let may_be_current = |value: u32| !self.component.is_register || value == state;
         let lost =
             |value: &u32| !may_be_current(*value) && self.demand.is_unsatisfiable(&self.component.values, *value);
-        (!self.demand.supplies(op).iter().any(lost)).then_some(state)
+        (!self.demand.written_values(op).iter().any(lost)).then_some(state)
     }
 
     fn take(&mut self, op: usize) {
         self.flip_taken(op);
-        self.log.push(UndoEntry::Take(op as u32));
+        self.undo_log.push(UndoEntry::Take(op as u32));
     }
 
     fn flip_taken(&mut self, op: usize) {
         let (word, bit) = word_and_bit(self.slot[op]);
         self.taken[word] ^= bit;
-        if self.known[word] & bit != 0 {
+        if self.known_outcome[word] & bit != 0 {
             self.hash ^= mix(op as u64);
         }
-        let is_counted = self.known[word] & bit != 0 && self.silent[word] & bit == 0;
+        let is_counted = self.known_outcome[word] & bit != 0 && self.silent[word] & bit == 0;
         self.demand.flip(op, self.taken[word] & bit != 0, is_counted);
     }
 
@@ -450,19 +469,20 @@ impl<'c, 'h> Search<'c, 'h> {
         let (word, bit) = word_and_bit(self.slot[op]);
         if self.silent[word] & bit == 0 {
             self.silent[word] |= bit;
-            self.demand.excuse(op, true);
-            self.log.push(UndoEntry::Silent(op as u32));
+            self.demand.set_silent(op, true);
+            self.undo_log.push(UndoEntry::Silent(op as u32));
         }
     }
 
     fn enter(&mut self, op: usize) {
         let slot = self.slot[op];
         let (word, bit) = word_and_bit(slot);
-        self.owner[slot as usize] = op as u32;
-        let known = !self.component.ops[op].is_unknown();
+        self.op_in_slot[slot as usize] = op as u32;
+        let known_outcome = !self.component.ops[op].is_unknown();
         let slot_set = if self.component.ops[op].writes { &mut self.writers } else { &mut self.observers };
         slot_set[word] |= bit;
-        self.known[word] = if known { self.known[word] | bit } else { self.known[word] & !bit };
+        self.known_outcome[word] =
+            if known_outcome { self.known_outcome[word] | bit } else { self.known_outcome[word] & !bit };
     }
 
     /// Removes an operation that has taken effect from the pending ones.
@@ -475,14 +495,14 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn undo(&mut self, length: usize) {
-        while self.log.len() > length {
-            let Some(step) = self.log.pop() else { return };
+        while self.undo_log.len() > length {
+            let Some(step) = self.undo_log.pop() else { return };
             match step {
                 UndoEntry::Begin(op) => {
                     let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.observers[word] &= !bit;
                     self.writers[word] &= !bit;
-                    self.known[word] &= !bit;
+                    self.known_outcome[word] &= !bit;
                 }
                 UndoEntry::End(op, was_silent) => {
                     let (word, bit) = word_and_bit(self.slot[op as usize]);
@@ -491,11 +511,11 @@ impl<'c, 'h> Search<'c, 'h> {
                     self.silent[word] = if was_silent { self.silent[word] | bit } else { self.silent[word] & !bit };
                     self.hash ^= mix(u64::from(op));
                 }
-                UndoEntry::Take(op) | UndoEntry::Retire(op) => self.flip_taken(op as usize),
+                UndoEntry::Take(op) | UndoEntry::SilentEnd(op) => self.flip_taken(op as usize),
                 UndoEntry::Silent(op) => {
                     let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.silent[word] &= !bit;
-                    self.demand.excuse(op as usize, false);
+                    self.demand.set_silent(op as usize, false);
                 }
             }
         }
@@ -504,15 +524,15 @@ impl<'c, 'h> Search<'c, 'h> {
     /// The order in which operations took effect. An operation that took effect silently did so when it was first
     /// marked.
     fn order(&self) -> Vec<usize> {
-        let mut retired = vec![false; self.component.ops.len()];
-        for step in &self.log {
-            if let UndoEntry::Retire(op) = step {
-                retired[*op as usize] = true;
+        let mut ended_silently = vec![false; self.component.ops.len()];
+        for step in &self.undo_log {
+            if let UndoEntry::SilentEnd(op) = step {
+                ended_silently[*op as usize] = true;
             }
         }
-        let took_effect = self.log.iter().filter_map(|step| match step {
+        let took_effect = self.undo_log.iter().filter_map(|step| match step {
             UndoEntry::Take(op) => Some(*op),
-            UndoEntry::Silent(op) => Some(*op).filter(|op| retired[*op as usize]),
+            UndoEntry::Silent(op) => Some(*op).filter(|op| ended_silently[*op as usize]),
             _ => None,
         });
         took_effect.map(|op| self.component.ops[op as usize].id).collect()
@@ -534,14 +554,14 @@ fn pop_lowest_bit(word: &mut u64) -> Option<usize> {
 fn events(component: &Component<'_>) -> Vec<u32> {
     let mut begins: Vec<(u64, u32)> = (0..).zip(&component.ops).map(|(at, op)| (op.earliest, at)).collect();
     begins.sort_unstable();
-    let known = (0..).zip(&component.ops).filter(|(_, op)| !op.is_unknown());
-    let mut ends: Vec<(u64, u32)> = known.map(|(at, op)| (op.deadline, at)).collect();
+    let known_outcome = (0..).zip(&component.ops).filter(|(_, op)| !op.is_unknown());
+    let mut ends: Vec<(u64, u32)> = known_outcome.map(|(at, op)| (op.deadline, at)).collect();
     ends.sort_unstable();
     let mut events = Vec::with_capacity(begins.len() + ends.len());
     let mut begins = begins.into_iter().peekable();
     for (deadline, op) in ends {
         events.extend(std::iter::from_fn(|| begins.next_if(|(begin, _)| *begin <= deadline)).map(|(_, op)| op));
-        events.push(op | END);
+        events.push(op | END_BIT);
     }
     // Operations that begin after the last end need not take effect.
     events
@@ -552,8 +572,8 @@ fn slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
     let mut slot = vec![0; component.ops.len()];
     let (mut free, mut count) = (Vec::new(), 0);
     for event in events {
-        let op = (event & !END) as usize;
-        if event & END != 0 {
+        let op = (event & !END_BIT) as usize;
+        if event & END_BIT != 0 {
             free.push(slot[op]);
             continue;
         }

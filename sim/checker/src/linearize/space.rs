@@ -3,22 +3,22 @@
 //! The state of a single key is its value. States of several keys are stored in one long list and numbered.
 
 use super::{
-    component::{Action, Component, NONE, Part},
+    component::{Action, CompiledVerb, Component, NONE},
     values::Values,
 };
 use std::collections::BTreeMap;
 
 /// The maximum total size of the stored states, as a number of `u32` values.
-const STATES_MAX: usize = 32 << 20;
+const STATE_WORDS_MAX: usize = 32 << 20;
 
 /// The known states, and the transitions between them.
 pub struct Space {
-    width: usize,
-    /// `width` values for each state.
+    key_count: usize,
+    /// `key_count` values for each state.
     states: Vec<u32>,
     /// A hash table of the state numbers.
     table: Vec<u32>,
-    steps: BTreeMap<(u32, u32), Option<u32>>,
+    transitions: BTreeMap<(u32, u32), Option<u32>>,
     scratch: Vec<u32>,
     is_register: bool,
 }
@@ -27,10 +27,10 @@ impl Space {
     /// Creates the state space of a component. Also returns the initial state.
     pub fn new(component: &Component<'_>) -> (Space, u32) {
         let mut space = Space {
-            width: component.initial.len(),
+            key_count: component.initial.len(),
             states: Vec::new(),
             table: Vec::new(),
-            steps: BTreeMap::new(),
+            transitions: BTreeMap::new(),
             scratch: component.initial.clone(),
             is_register: component.is_register,
         };
@@ -40,21 +40,23 @@ impl Space {
 
     /// Whether the limit on stored states is exceeded.
     pub fn is_full(&self) -> bool {
-        self.states.len() + self.steps.len() > STATES_MAX
+        self.states.len() + self.transitions.len() > STATE_WORDS_MAX
     }
 
     /// The state after operation `op`; `None` if the operation's observations do not match the state.
     #[inline]
     pub fn step(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
         if self.is_register {
-            let Part::Key(key, action) = component.parts[component.ops[op].parts.0 as usize] else { unreachable!() };
+            let CompiledVerb::Key(key, action) = component.verbs[component.ops[op].verbs.0 as usize] else {
+                unreachable!()
+            };
             return apply(&mut component.values, key, action, state);
         }
-        if let Some(known) = self.steps.get(&(op as u32, state)) {
+        if let Some(known) = self.transitions.get(&(op as u32, state)) {
             return *known;
         }
         let result = self.perform(component, op, state);
-        self.steps.insert((op as u32, state), result);
+        self.transitions.insert((op as u32, state), result);
         result
     }
 
@@ -66,26 +68,27 @@ impl Space {
     }
 
     fn values(&self, state: u32) -> &[u32] {
-        &self.states[state as usize * self.width..][..self.width]
+        &self.states[state as usize * self.key_count..][..self.key_count]
     }
 
     fn perform(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
         let mut current = std::mem::take(&mut self.scratch);
         current.clear();
         current.extend_from_slice(self.values(state));
-        let (from, to) = component.ops[op].parts;
-        let fits = (from..to).all(|part| match &component.parts[part as usize] {
-            Part::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize]) {
+        let (from, to) = component.ops[op].verbs;
+        let fits = (from..to).all(|compiled_verb| match &component.verbs[compiled_verb as usize] {
+            CompiledVerb::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize])
+            {
                 Some(value) => {
                     current[*key as usize] = value;
                     true
                 }
                 None => false,
             },
-            Part::Count(count) => {
+            CompiledVerb::Count(count) => {
                 *count == (0..).zip(&current).filter(|(key, value)| is_present(*key, **value)).count() as u64
             }
-            Part::List { from, to, limit, pairs, more } => {
+            CompiledVerb::List { from, to, limit, pairs, more } => {
                 let present = (*from..*to)
                     .map(|key| (key, current[key as usize]))
                     .filter(|(key, value)| is_present(*key, *value));
@@ -108,7 +111,7 @@ impl Space {
 
     /// The number of the state in `scratch`.
     fn intern(&mut self) -> u32 {
-        let count = self.states.len() / self.width;
+        let count = self.states.len() / self.key_count;
         if self.table.len() <= count * 2 {
             self.table = vec![u32::MAX; (self.table.len() * 2).max(64)];
             for state in 0..count {
@@ -151,9 +154,9 @@ fn is_present(key: u32, value: u32) -> bool {
 fn apply<'h>(values: &mut Values<'h>, key: u32, action: Action<'h>, current: u32) -> Option<u32> {
     match action {
         Action::Nothing => Some(current),
-        Action::Never => None,
-        Action::Is(value) => (current == value).then_some(current),
-        Action::IsNot(value) => (current != value).then_some(current),
+        Action::Impossible => None,
+        Action::Expect(value) => (current == value).then_some(current),
+        Action::ExpectNot(value) => (current != value).then_some(current),
         Action::Put(value) => Some(value),
         Action::Append(suffix) => Some(values.append(key, current, suffix)),
         Action::Swap(seen, value) => (current == seen).then_some(value),

@@ -27,7 +27,7 @@ impl Random {
 
 /// An operation before it is added to a history.
 #[derive(Clone, Debug)]
-struct Planned {
+struct PlannedOperation {
     process: u64,
     request: Vec<Verb>,
     outcome: Outcome,
@@ -37,8 +37,8 @@ struct Planned {
 
 /// A generated history, and the order in which its requests took effect.
 pub(super) struct Sample {
-    planned: Vec<Planned>,
-    taken: Vec<usize>,
+    planned: Vec<PlannedOperation>,
+    effect_order: Vec<usize>,
 }
 
 impl Sample {
@@ -52,7 +52,7 @@ impl Sample {
     pub(super) fn of(seed: u64, count: usize, request: fn(&mut Random, usize) -> Vec<Verb>) -> Sample {
         let mut draw = Random::new(seed);
         let (spread, unknown, not_done) = (1 + draw.below(40), draw.below(30), draw.below(15));
-        let mut planned: Vec<Planned> = Vec::new();
+        let mut planned: Vec<PlannedOperation> = Vec::new();
         let mut effect_times = Vec::new();
         for id in 0..count {
             let began = 10 * (draw.below(count * 10) as u64);
@@ -60,7 +60,7 @@ impl Sample {
             let ended = effect_time + 1 + draw.below(spread * 10) as u64;
             let request = request(&mut draw, id);
             let outcome = Outcome::Unknown;
-            planned.push(Planned { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
+            planned.push(PlannedOperation { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
             if draw.percent(not_done) {
                 planned[id].outcome = Outcome::NotDone;
             } else if draw.percent(unknown) {
@@ -82,7 +82,7 @@ impl Sample {
                 planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
             }
         }
-        Sample { planned, taken: effect_times.into_iter().map(|(_, id)| id).collect() }
+        Sample { planned, effect_order: effect_times.into_iter().map(|(_, id)| id).collect() }
     }
 
     /// The history, and the numbers of its operations in the order in which they took effect. Reads are left out of the
@@ -104,7 +104,7 @@ impl Sample {
                 numbers[id] = history.invoke(time, planned.process, planned.request.clone());
             }
         }
-        let logged = self.taken.iter().filter(|id| self.planned[**id].request.iter().any(Verb::writes));
+        let logged = self.effect_order.iter().filter(|id| self.planned[**id].request.iter().any(Verb::writes));
         (history, logged.map(|id| numbers[*id]).collect())
     }
 
@@ -186,9 +186,9 @@ impl Mutation {
                 let reads: Vec<usize> =
                     done.into_iter().filter(|id| !sample.planned[*id].request.iter().any(Verb::writes)).collect();
                 let id = pick(draw, &reads)?;
-                let position = sample.taken.iter().position(|taken| *taken == id)?;
+                let position = sample.effect_order.iter().position(|other| *other == id)?;
                 let earlier = draw.below(position + 1);
-                let prefix = sample.taken[..earlier].to_vec();
+                let prefix = sample.effect_order[..earlier].to_vec();
                 let mut store = Store::default();
                 for other in prefix {
                     store.perform(&sample.planned[other].request, &mut Vec::new(), &mut Vec::new());
@@ -212,16 +212,16 @@ impl Mutation {
                 let writes: Vec<usize> =
                     done.into_iter().filter(|id| sample.planned[*id].request.iter().any(Verb::writes)).collect();
                 let id = pick(draw, &writes)?;
-                let position = sample.taken.iter().position(|taken| *taken == id)?;
-                let repeat_at = position + 1 + draw.below(sample.taken.len() - position);
-                sample.taken.insert(repeat_at, id);
+                let position = sample.effect_order.iter().position(|other| *other == id)?;
+                let repeat_at = position + 1 + draw.below(sample.effect_order.len() - position);
+                sample.effect_order.insert(repeat_at, id);
                 replay(sample, None);
-                sample.taken.remove(repeat_at);
+                sample.effect_order.remove(repeat_at);
             }
             Mutation::FalseNotDone => {
                 let id = pick(draw, &done)?;
                 sample.planned[id].outcome = Outcome::NotDone;
-                sample.taken.retain(|taken| *taken != id);
+                sample.effect_order.retain(|other| *other != id);
             }
             Mutation::TooEarly => {
                 let id = pick(draw, &done)?;
@@ -245,7 +245,7 @@ impl Mutation {
 fn replay(sample: &mut Sample, lost: Option<usize>) {
     let mut store = Store::default();
     let mut answered = vec![false; sample.planned.len()];
-    for id in sample.taken.clone() {
+    for id in sample.effect_order.clone() {
         let mut answers = Vec::new();
         let before = store.clone();
         store.perform(&sample.planned[id].request, &mut answers, &mut Vec::new());
@@ -267,7 +267,7 @@ pub(super) fn without_revisions(sample: &Sample) -> Sample {
             *revision = None;
         }
     }
-    Sample { planned, taken: sample.taken.clone() }
+    Sample { planned, effect_order: sample.effect_order.clone() }
 }
 
 fn naive_accepts(history: &History) -> bool {
@@ -335,14 +335,14 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
 
 /// Builds a history from tuples of (start time, end time, verb, outcome).
 fn history(operations: Vec<(u64, Option<u64>, Verb, Outcome)>) -> History {
-    let planned = operations.into_iter().enumerate().map(|(id, (began, ended, verb, outcome))| Planned {
+    let planned = operations.into_iter().enumerate().map(|(id, (began, ended, verb, outcome))| PlannedOperation {
         process: id as u64,
         request: vec![verb],
         outcome,
         began,
         ended,
     });
-    Sample { planned: planned.collect(), taken: Vec::new() }.history().0
+    Sample { planned: planned.collect(), effect_order: Vec::new() }.history().0
 }
 
 fn put(value: &str) -> Verb {
@@ -439,11 +439,10 @@ fn large_histories_need_one_pass() {
     let verdict = check_with_witness(&history, &executed);
     assert!(matches!(verdict, Verdict::Ok { layer: Layer::Witness, .. }));
     let done = sample.done();
-    let known = Sample {
+    let mut known = Sample {
         planned: done.iter().map(|id| sample.planned[*id].clone()).collect(),
-        taken: (sample.taken.iter()).filter_map(|id| done.binary_search(id).ok()).collect(),
+        effect_order: (sample.effect_order.iter()).filter_map(|id| done.binary_search(id).ok()).collect(),
     };
-    let mut known = known;
     replay(&mut known, None);
     assert!(matches!(check(&known.history().0), Verdict::Ok { layer: Layer::Revision, .. }));
 }
@@ -451,10 +450,10 @@ fn large_histories_need_one_pass() {
 /// The model was written from the store's description, so both must give the same answers.
 #[test]
 fn model_matches_real_store() {
-    use crate::history::store::{done, encode_request};
+    use crate::history::store::{decode_outcome, encode_request};
     use iosdb_core::{
         Index, Time,
-        service::{Applied, Service},
+        service::{ApplyContext, Service},
     };
     use iosdb_store as store;
     let mut draw = Random::new(5);
@@ -470,7 +469,7 @@ fn model_matches_real_store() {
             _ => std::iter::from_fn(|| Some(request(&mut draw, at))).find(|request| !writes_twice(request)).unwrap(),
         };
         let position =
-            Applied { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+            ApplyContext { index: Index(at as u64 + 1), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let mut reply = Vec::new();
         let encoded = encode_request(&request).unwrap();
         if request.iter().any(Verb::writes) {
@@ -480,7 +479,7 @@ fn model_matches_real_store() {
         }
         model.perform(&request, &mut answers, &mut undo);
         let expected = Outcome::Done { revision: Some(model.revision()), answers: answers.clone() };
-        assert_eq!(done(&request, real.revision(), &reply).unwrap(), expected, "{request:?}");
+        assert_eq!(decode_outcome(&request, real.revision(), &reply).unwrap(), expected, "{request:?}");
     }
     assert!(answers.len() < 5 && model.revision() > 1000, "most requests write");
     model.revert(&mut undo, 0, 0);

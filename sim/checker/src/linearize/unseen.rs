@@ -21,27 +21,27 @@ const SEARCHED_BYTES_MAX: usize = 1 << 12;
 /// What an operation observes and writes on one key.
 struct Access<'h> {
     id: usize,
-    unknown: bool,
+    is_unknown: bool,
     began: u64,
     deadline: u64,
-    /// The observed value. If `denies` is set, the operation observed that the key does not have this value.
+    /// The observed value. With `observes_mismatch`, the operation saw that the key does not have this value.
     observes: Option<Option<&'h Data>>,
-    denies: bool,
+    observes_mismatch: bool,
     writes: Option<&'h Data>,
     appends: bool,
 }
 
 /// The operations on one key.
 #[derive(Default)]
-struct Key<'h> {
+struct KeyAccesses<'h> {
     accesses: Vec<Access<'h>>,
     /// Whether the key has operations of a kind that this module does not analyse.
-    other: bool,
+    has_unsupported_operations: bool,
 }
 
 /// Leaves out unknown writes that make no difference.
 pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
-    let mut keys: BTreeMap<&Data, Key<'_>> = BTreeMap::new();
+    let mut keys: BTreeMap<&Data, KeyAccesses<'_>> = BTreeMap::new();
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Inclusion::Out) {
         let has_one_verb = operation.request.len() == 1;
         for verb in &operation.request {
@@ -50,11 +50,11 @@ pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
             let key = keys.entry(name).or_default();
             match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
                 Some(access) => key.accesses.push(access),
-                None => key.other = true,
+                None => key.has_unsupported_operations = true,
             }
         }
     }
-    for key in keys.values_mut().filter(|key| !key.other) {
+    for key in keys.values_mut().filter(|key| !key.has_unsupported_operations) {
         let appends = key.accesses.iter().any(|access| access.appends);
         while match appends {
             true => key.leave_out_appends(state),
@@ -63,38 +63,47 @@ pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
     }
 }
 
-fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, unknown: bool) -> Option<Access<'h>> {
+fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: bool) -> Option<Access<'h>> {
     let observed = match &operation.outcome {
-        Outcome::Done { answers, .. } if !unknown => answers.first()?,
+        Outcome::Done { answers, .. } if !is_unknown => answers.first()?,
         _ => &Answer::Unrecorded,
     };
-    let deadline = if unknown { u64::MAX } else { operation.deadline() };
+    let deadline = if is_unknown { u64::MAX } else { operation.deadline() };
     let began = operation.earliest();
-    let base = Access { id, unknown, began, deadline, observes: None, denies: false, writes: None, appends: false };
+    let base = Access {
+        id,
+        is_unknown,
+        began,
+        deadline,
+        observes: None,
+        observes_mismatch: false,
+        writes: None,
+        appends: false,
+    };
     match (verb, observed) {
         (Verb::Get { .. }, Answer::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
         (Verb::Get { .. }, Answer::Missing) => Some(Access { observes: Some(None), ..base }),
         (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
         (Verb::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
         (Verb::Cas { expected, .. }, Answer::NotSwapped { .. }) => {
-            Some(Access { observes: Some(expected.as_ref()), denies: true, ..base })
+            Some(Access { observes: Some(expected.as_ref()), observes_mismatch: true, ..base })
         }
-        (Verb::Cas { expected, value, .. }, observed) if unknown || matches!(observed, Answer::Swapped { .. }) => {
+        (Verb::Cas { expected, value, .. }, observed) if is_unknown || matches!(observed, Answer::Swapped { .. }) => {
             Some(Access { observes: Some(expected.as_ref()), writes: Some(value), ..base })
         }
         _ => None,
     }
 }
 
-impl<'h> Key<'h> {
+impl<'h> KeyAccesses<'h> {
     /// Leaves out unused writes. Returns whether there were any.
     fn leave_out_unused(&mut self, state: &mut [Inclusion]) -> bool {
-        let denials = || self.accesses.iter().filter(|access| access.denies);
-        let (denial_count, denied_until) =
-            (denials().count(), denials().map(|access| access.deadline).max().unwrap_or(0));
-        let until = self.last_uses(denied_until);
+        let mismatches = || self.accesses.iter().filter(|access| access.observes_mismatch);
+        let (mismatch_count, last_mismatch_deadline) =
+            (mismatches().count(), mismatches().map(|access| access.deadline).max().unwrap_or(0));
+        let until = self.last_uses(last_mismatch_deadline);
         let mut uses: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
-        for access in self.accesses.iter().filter(|access| !access.denies) {
+        for access in self.accesses.iter().filter(|access| !access.observes_mismatch) {
             access.observes.into_iter().for_each(|value| *uses.entry(value).or_default() += 1);
         }
         let mentioned: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
@@ -102,11 +111,13 @@ impl<'h> Key<'h> {
         let old_len = self.accesses.len();
         // The accesses are sorted by start time.
         self.accesses.retain(|access| {
-            let Some(value) = access.writes.filter(|_| access.unknown) else { return true };
+            let Some(value) = access.writes.filter(|_| access.is_unknown) else { return true };
             // Values that no operation mentions are interchangeable, so they are counted together.
             let value = Some(value).filter(|value| mentioned.contains(&Some(value)));
-            let last = value.map_or(denied_until, |value| until.get(&Some(value)).copied().unwrap_or(denied_until));
-            let uses_max = denial_count + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
+            let last = value.map_or(last_mismatch_deadline, |value| {
+                until.get(&Some(value)).copied().unwrap_or(last_mismatch_deadline)
+            });
+            let uses_max = mismatch_count + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
             let count = equal_writes.entry((access.observes, value)).or_default();
             *count += 1;
             let is_kept = access.began <= last && *count <= uses_max;
@@ -120,21 +131,21 @@ impl<'h> Key<'h> {
 
     /// For each value: the last event at which it could be used, either directly or by a swap with an unknown outcome
     /// that turns it into another used value.
-    fn last_uses(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
+    fn last_uses(&self, last_mismatch_deadline: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {
             if let Some(value) = access.observes {
-                let direct_use = if access.unknown || access.denies { 0 } else { access.deadline };
-                let until = until.entry(value).or_insert(denied_until);
+                let direct_use = if access.is_unknown || access.observes_mismatch { 0 } else { access.deadline };
+                let until = until.entry(value).or_insert(last_mismatch_deadline);
                 *until = (*until).max(direct_use);
             }
         }
         loop {
             let mut changed = false;
-            for access in self.accesses.iter().filter(|access| access.unknown) {
+            for access in self.accesses.iter().filter(|access| access.is_unknown) {
                 let (Some(value), Some(written)) = (access.observes, access.writes) else { continue };
-                let indirect_use = until.get(&Some(written)).copied().unwrap_or(denied_until);
-                let until = until.entry(value).or_insert(denied_until);
+                let indirect_use = until.get(&Some(written)).copied().unwrap_or(last_mismatch_deadline);
+                let until = until.entry(value).or_insert(last_mismatch_deadline);
                 changed |= *until < indirect_use;
                 *until = (*until).max(indirect_use);
             }
@@ -146,7 +157,11 @@ impl<'h> Key<'h> {
 
     /// For keys with appends: leaves out writes whose bytes occur in no observed value. Returns whether there were any.
     fn leave_out_appends(&mut self, state: &mut [Inclusion]) -> bool {
-        if self.accesses.iter().any(|access| access.observes.is_some() && access.writes.is_some() || access.denies) {
+        if self
+            .accesses
+            .iter()
+            .any(|access| access.observes.is_some() && access.writes.is_some() || access.observes_mismatch)
+        {
             return false;
         }
         let reads = || self.accesses.iter().filter(|access| access.observes.is_some());
@@ -162,7 +177,7 @@ impl<'h> Key<'h> {
         let has_no_reads = reads().next().is_none();
         let old_len = self.accesses.len();
         self.accesses.retain(|access| {
-            let Some(written) = access.writes.filter(|_| access.unknown) else { return true };
+            let Some(written) = access.writes.filter(|_| access.is_unknown) else { return true };
             let is_seen = match access.appends {
                 true => seen.iter().any(|value| contains(value, &written.0)),
                 false => seen.iter().any(|value| value.starts_with(&written.0)),

@@ -15,25 +15,25 @@ pub struct Interner<'a> {
 }
 
 impl<'a> Interner<'a> {
-    /// The number assigned to this byte string within `space`. Assigns a new one if needed.
-    pub fn intern(&mut self, space: u32, bytes: &'a [u8]) -> u32 {
+    /// The number assigned to this byte string within `namespace`. Assigns a new one if needed.
+    pub fn intern(&mut self, namespace: u32, bytes: &'a [u8]) -> u32 {
         if self.table.len() <= self.entries.len() * 2 {
             self.grow();
         }
-        let at = self.position(space, bytes);
+        let at = self.position(namespace, bytes);
         if self.table[at] == u32::MAX {
             self.table[at] = self.entries.len() as u32;
-            self.entries.push((space, bytes));
+            self.entries.push((namespace, bytes));
         }
         self.table[at]
     }
 
     /// The number assigned to this byte string, if any.
-    pub fn find(&self, space: u32, bytes: &[u8]) -> Option<u32> {
+    pub fn find(&self, namespace: u32, bytes: &[u8]) -> Option<u32> {
         if self.table.is_empty() {
             return None;
         }
-        Some(self.table[self.position(space, bytes)]).filter(|number| *number != u32::MAX)
+        Some(self.table[self.position(namespace, bytes)]).filter(|number| *number != u32::MAX)
     }
 
     /// All byte strings, indexed by number.
@@ -41,10 +41,10 @@ impl<'a> Interner<'a> {
         &self.entries
     }
 
-    fn position(&self, space: u32, bytes: &[u8]) -> usize {
+    fn position(&self, namespace: u32, bytes: &[u8]) -> usize {
         let mask = self.table.len() - 1;
-        let mut at = hash(space, bytes) as usize & mask;
-        while self.table[at] != u32::MAX && self.entries[self.table[at] as usize] != (space, bytes) {
+        let mut at = hash(namespace, bytes) as usize & mask;
+        while self.table[at] != u32::MAX && self.entries[self.table[at] as usize] != (namespace, bytes) {
             at = (at + 1) & mask;
         }
         at
@@ -53,16 +53,16 @@ impl<'a> Interner<'a> {
     fn grow(&mut self) {
         self.table = vec![u32::MAX; (self.table.len() * 2).max(32)];
         for number in 0..self.entries.len() {
-            let (space, bytes) = self.entries[number];
-            let at = self.position(space, bytes);
+            let (namespace, bytes) = self.entries[number];
+            let at = self.position(namespace, bytes);
             self.table[at] = number as u32;
         }
     }
 }
 
 /// Hashes short byte strings, which most keys and values are, by folding their bytes into an integer.
-fn hash(space: u32, bytes: &[u8]) -> u64 {
-    let seed = u64::from(space) << 8 | bytes.len() as u64;
+fn hash(namespace: u32, bytes: &[u8]) -> u64 {
+    let seed = u64::from(namespace) << 8 | bytes.len() as u64;
     match bytes.len() {
         0..=8 => mix(bytes.iter().fold(seed, |number, byte| number.rotate_left(8) ^ u64::from(*byte))),
         _ => mix(seed ^ xxhash_rust::xxh3::xxh3_64(bytes)),
@@ -80,7 +80,7 @@ struct Node {
 
 /// The possible values of the keys in a component. The first two values of each key are *missing* and *junk*.
 pub struct Values<'a> {
-    keys: u32,
+    key_count: u32,
     observed: Interner<'a>,
     /// The observed values of each key, sorted. Only used with appends.
     sorted: Vec<Vec<&'a [u8]>>,
@@ -88,22 +88,22 @@ pub struct Values<'a> {
     nodes: Vec<Node>,
     numbers: BTreeMap<(u32, u32, u32), u32>,
     /// The numbers of the observed values, in the order of `sorted`.
-    whole: Vec<Vec<u32>>,
-    appended: BTreeMap<(u32, &'a [u8]), u32>,
-    appends: bool,
+    observed_numbers: Vec<Vec<u32>>,
+    append_cache: BTreeMap<(u32, &'a [u8]), u32>,
+    has_appends: bool,
 }
 
 impl<'a> Values<'a> {
-    pub fn new(keys: usize) -> Self {
+    pub fn new(key_count: usize) -> Self {
         Self {
-            keys: keys as u32,
+            key_count: key_count as u32,
             observed: Interner::default(),
             sorted: Vec::new(),
             nodes: Vec::new(),
             numbers: BTreeMap::new(),
-            whole: Vec::new(),
-            appended: BTreeMap::new(),
-            appends: false,
+            observed_numbers: Vec::new(),
+            append_cache: BTreeMap::new(),
+            has_appends: false,
         }
     }
 
@@ -114,45 +114,45 @@ impl<'a> Values<'a> {
 
     /// Sorts and numbers the observed values, once all are added. Only for a component with appends.
     pub fn sort(&mut self) {
-        self.appends = true;
-        self.sorted = vec![Vec::new(); self.keys as usize];
+        self.has_appends = true;
+        self.sorted = vec![Vec::new(); self.key_count as usize];
         for (key, bytes) in self.observed.entries() {
             self.sorted[*key as usize].push(bytes);
         }
         self.sorted.iter_mut().for_each(|strings| strings.sort_unstable());
-        for key in 0..self.keys {
+        for key in 0..self.key_count {
             let strings = self.sorted[key as usize].clone();
             let numbers = strings.into_iter().map(|string| self.number(key, string)).collect();
-            self.whole.push(numbers);
+            self.observed_numbers.push(numbers);
         }
     }
 
     /// The key of a value and the range of observed values that appends can produce from it, as positions in
-    /// [`Values::whole`].
-    pub fn reach(&self, value: u32) -> (u32, u32, u32) {
-        if value < 2 * self.keys {
+    /// [`Values::observed_numbers`].
+    pub fn reachable_range(&self, value: u32) -> (u32, u32, u32) {
+        if value < 2 * self.key_count {
             let key = value / 2;
             let all = if self.is_junk(value) { 0 } else { self.sorted[key as usize].len() as u32 };
             return (key, 0, all);
         }
-        let Node { key, from, to, .. } = self.nodes[(value - 2 * self.keys) as usize];
+        let Node { key, from, to, .. } = self.nodes[(value - 2 * self.key_count) as usize];
         (key, from, to)
     }
 
     /// The numbers of a key's observed values, sorted by content. Only available with appends.
-    pub fn whole(&self, key: u32) -> &[u32] {
-        &self.whole[key as usize]
+    pub fn observed_numbers(&self, key: u32) -> &[u32] {
+        &self.observed_numbers[key as usize]
     }
 
     /// The current number of values; appends may add more.
     pub fn count(&self) -> usize {
-        let other_values = if self.appends { self.nodes.len() } else { self.observed.entries().len() };
-        2 * self.keys as usize + other_values
+        let other_values = if self.has_appends { self.nodes.len() } else { self.observed.entries().len() };
+        2 * self.key_count as usize + other_values
     }
 
     /// Whether the component has appends.
-    pub fn appends(&self) -> bool {
-        self.appends
+    pub fn has_appends(&self) -> bool {
+        self.has_appends
     }
 
     /// The value of a missing key.
@@ -166,28 +166,28 @@ impl<'a> Values<'a> {
     }
 
     pub fn is_missing(&self, value: u32) -> bool {
-        value < 2 * self.keys && value.is_multiple_of(2)
+        value < 2 * self.key_count && value.is_multiple_of(2)
     }
 
     pub fn is_junk(&self, value: u32) -> bool {
-        value < 2 * self.keys && value % 2 == 1
+        value < 2 * self.key_count && value % 2 == 1
     }
 
     /// The key that a value belongs to.
     pub fn key(&self, value: u32) -> u32 {
-        match value.checked_sub(2 * self.keys) {
+        match value.checked_sub(2 * self.key_count) {
             None => value / 2,
-            Some(position) if self.appends => self.nodes[position as usize].key,
+            Some(position) if self.has_appends => self.nodes[position as usize].key,
             Some(position) => self.observed.entries()[position as usize].0,
         }
     }
 
     /// The number that represents a value.
     pub fn number(&mut self, key: u32, value: &'a [u8]) -> u32 {
-        if self.appends {
+        if self.has_appends {
             return self.node(key, 0, self.sorted[key as usize].len(), 0, value);
         }
-        self.observed.find(key, value).map_or(Self::junk(key), |number| 2 * self.keys + number)
+        self.observed.find(key, value).map_or(Self::junk(key), |number| 2 * self.key_count + number)
     }
 
     /// The result of appending `suffix` to a value.
@@ -198,12 +198,12 @@ impl<'a> Values<'a> {
         if self.is_junk(value) {
             return value;
         }
-        if let Some(&result) = self.appended.get(&(value, suffix)) {
+        if let Some(&result) = self.append_cache.get(&(value, suffix)) {
             return result;
         }
-        let Node { from, to, length, .. } = self.nodes[(value - 2 * self.keys) as usize];
+        let Node { from, to, length, .. } = self.nodes[(value - 2 * self.key_count) as usize];
         let result = self.node(key, from as usize, to as usize, length as usize, suffix);
-        self.appended.insert((value, suffix), result);
+        self.append_cache.insert((value, suffix), result);
         result
     }
 
@@ -218,7 +218,7 @@ impl<'a> Values<'a> {
         let (first, length) = ((from + first) as u32, (length + suffix.len()) as u32);
         *self.numbers.entry((key, first, length)).or_insert_with(|| {
             self.nodes.push(Node { key, from: first, to: first + matching as u32, length });
-            2 * self.keys + self.nodes.len() as u32 - 1
+            2 * self.key_count + self.nodes.len() as u32 - 1
         })
     }
 }

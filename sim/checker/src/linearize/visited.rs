@@ -10,7 +10,7 @@ const NONE: u32 = u32::MAX;
 /// The visited search states.
 pub struct Visited {
     /// The size of a bit set in words.
-    width: usize,
+    words_per_set: usize,
     /// For each state: event and key state, operations in effect, and operations that may end silently.
     pub words: Vec<u64>,
     /// For each state: the previous state in its hash chain, and its own hash.
@@ -19,9 +19,9 @@ pub struct Visited {
 }
 
 impl Visited {
-    /// Creates an empty table for bit sets of `width` words.
-    pub fn new(width: usize) -> Self {
-        Self { width, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }
+    /// Creates an empty table for bit sets of `words_per_set` words.
+    pub fn new(words_per_set: usize) -> Self {
+        Self { words_per_set, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }
     }
 
     /// Whether a visited state equals or dominates this one; if not, stores this one. `sets` holds three bit sets: the
@@ -50,11 +50,11 @@ impl Visited {
     /// only unknown-outcome operations that the new state has used too, and lets at least the same operations end
     /// silently.
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
-        let size = 1 + 2 * self.width;
+        let size = 1 + 2 * self.words_per_set;
         let words = &self.words[at as usize * size..][..size];
-        let (other_taken, other_silent) = words[1..].split_at(self.width);
+        let (other_taken, other_silent) = words[1..].split_at(self.words_per_set);
         words[0] == position
-            && (0..self.width).all(|word| {
+            && (0..self.words_per_set).all(|word| {
                 (taken[word] ^ other_taken[word]) & known[word] == 0
                     && other_taken[word] & !taken[word] == 0
                     && silent[word] & !other_silent[word] == 0

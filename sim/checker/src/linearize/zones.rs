@@ -9,7 +9,7 @@
 //!
 //! A write with an unknown outcome never ends. If nobody observed its value, it is ignored.
 
-use super::component::{Action, Component, NONE, Part};
+use super::component::{Action, CompiledVerb, Component, NONE};
 
 /// The write and the reads of one value.
 #[derive(Clone, Copy)]
@@ -20,8 +20,7 @@ struct Cluster {
     last: u32,
     first_end: u64,
     last_begin: u64,
-    /// Whether the value was read.
-    reads: bool,
+    was_read: bool,
 }
 
 /// Finds an order for a component, or operations that contradict each other. Returns `None` if the check does not
@@ -63,7 +62,9 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
     let start = |cluster: &Cluster| if cluster.write == NONE { 0 } else { cluster.first_end + 1 };
     let mut sorted: Vec<((u64, u8, u64), &Cluster)> =
         forward.iter().map(|cluster| ((start(cluster), 0, 0), *cluster)).collect();
-    for cluster in clusters.iter().filter(|cluster| cluster.first_end >= cluster.last_begin && !cluster.is_idle()) {
+    for cluster in
+        clusters.iter().filter(|cluster| cluster.first_end >= cluster.last_begin && !cluster.can_be_ignored())
+    {
         let begin = cluster.last_begin;
         let earlier_zones = forward.partition_point(|zone| start(zone) < begin + 1);
         match earlier_zones.checked_sub(1).map(|at| forward[at]).filter(|zone| begin < zone.last_begin) {
@@ -79,10 +80,10 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
 
 impl Cluster {
     const EMPTY: Cluster =
-        Cluster { write: NONE, first: NONE, last: NONE, first_end: u64::MAX, last_begin: 0, reads: false };
+        Cluster { write: NONE, first: NONE, last: NONE, first_end: u64::MAX, last_begin: 0, was_read: false };
 
     /// Whether the cluster is empty, or its write need not have taken effect because nobody observed it.
-    fn is_idle(&self) -> bool {
+    fn can_be_ignored(&self) -> bool {
         self.first_end == u64::MAX
     }
 }
@@ -90,7 +91,7 @@ impl Cluster {
 /// Groups the operations by value. The inner error is a read of a value that nobody wrote. Returns `None` if there are
 /// operations other than reads and writes, or two writes of the same value.
 fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
-    if !component.is_register || component.values.appends() {
+    if !component.is_register || component.values.has_appends() {
         return None;
     }
     let mut clusters = vec![Cluster::EMPTY; component.values.count()];
@@ -98,9 +99,9 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     let mut initial_read = false;
     let mut unseen = Vec::new();
     for (at, op) in (0u32..).zip(&component.ops) {
-        let Part::Key(_, action) = component.parts[op.parts.0 as usize] else { return None };
+        let CompiledVerb::Key(_, action) = component.verbs[op.verbs.0 as usize] else { return None };
         let (value, write) = match action {
-            Action::Is(value) => (value, false),
+            Action::Expect(value) => (value, false),
             Action::Put(value) => (value, true),
             Action::Nothing => continue,
             _ => return None,
@@ -118,7 +119,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
             cluster.write = at;
         }
         initial_read |= value == component.initial[0];
-        cluster.reads |= !write;
+        cluster.was_read |= !write;
         if op.deadline < cluster.first_end {
             (cluster.first_end, cluster.first) = (op.deadline, at);
         }
@@ -131,7 +132,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
         clusters[initial] = Cluster::EMPTY;
     }
     let orphan_read = |(value, cluster): (usize, &Cluster)| {
-        (cluster.reads && cluster.write == NONE && value != initial).then_some(cluster.first)
+        (cluster.was_read && cluster.write == NONE && value != initial).then_some(cluster.first)
     };
     if let Some(read) = clusters.iter().enumerate().find_map(orphan_read) {
         return Some(Err(read));
@@ -145,7 +146,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
-        if let Some(Part::Key(_, Action::Is(value) | Action::Put(value))) = first_part(component, op)
+        if let Some(CompiledVerb::Key(_, Action::Expect(value) | Action::Put(value))) = first_part(component, op)
             && !component.values.is_junk(*value)
         {
             position[*value as usize] = at;
@@ -153,7 +154,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     }
     let mut reads = vec![Vec::new(); clusters.len()];
     for op in &component.ops {
-        if let Part::Key(_, Action::Is(value)) = component.parts[op.parts.0 as usize] {
+        if let CompiledVerb::Key(_, Action::Expect(value)) = component.verbs[op.verbs.0 as usize] {
             reads[position[value as usize] as usize].push(op.id);
         }
     }
@@ -166,6 +167,6 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     order
 }
 
-fn first_part<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a Part<'h>> {
-    component.parts.get(component.ops.get(op as usize)?.parts.0 as usize)
+fn first_part<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a CompiledVerb<'h>> {
+    component.verbs.get(component.ops.get(op as usize)?.verbs.0 as usize)
 }

@@ -44,7 +44,7 @@ kinds! {
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeAnswer
     };
-    ForwardOutcome { Placed Refused Overloaded Received };
+    ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // its predecessor has not timed out yet.

@@ -62,31 +62,31 @@ marks! {
     /// A member finds both corrupt records and unidentified losses in one recovery.
     RottenAndLost = "rotten_and_lost",
     /// A disk is damaged while the other stable members depend on a member's repaired copies.
-    RepairedCopyCounts = "repaired_copy_counts",
+    ReliesOnRepairedCopy = "repaired_copy_counts",
     /// The newest record on a disk with eager seals is damaged.
     NewestRecordRots = "newest_record_rots",
     /// A leader dies before it has executed a chosen batch.
     LeaderDiesEarly = "leader_dies_early",
     /// A process dies while it writes one half of its identity.
-    DiesInIdentity = "dies_in_identity",
+    DiesInIdentityWrite = "dies_in_identity",
     /// A process dies during a group commit to a segment.
-    DiesInRound = "dies_in_round",
+    DiesInGroupCommit = "dies_in_round",
     /// A process dies while a segment is created.
-    DiesInCreation = "dies_in_creation",
+    DiesInSegmentCreation = "dies_in_creation",
     /// A process dies while an obsolete segment is reused for a new one.
-    DiesInReuse = "dies_in_reuse",
+    DiesInSegmentReuse = "dies_in_reuse",
     /// A process dies while it writes a snapshot.
     DiesInSnapshot = "dies_in_snapshot",
     /// A process dies while it removes log files that a snapshot covers.
-    DiesInRemoval = "dies_in_removal",
+    DiesInSegmentRemoval = "dies_in_removal",
     /// A process dies again before the first segment of its incarnation exists.
-    DiesInOpening = "dies_in_opening",
+    DiesDuringStartup = "dies_in_opening",
     /// No member runs.
     NobodyRuns = "nobody_runs",
     /// A paused leader resumes when another member leads a higher view.
     DeposedLeaderWakes = "deposed_leader_wakes",
     /// The stable members' faults end while the leader is not one of them.
-    LeaderOutsideCore = "leader_outside_core",
+    LeaderNotStableMember = "leader_outside_core",
     /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
     /// A commanded transfer of leadership succeeds.
@@ -102,9 +102,9 @@ marks! {
     /// A leader is asked to hand over while it has open proposals that no phase 2 quorum can store.
     TransferWithoutQuorum = "transfer_without_quorum",
     /// A successor leads while the old leader is paused or cannot hear it, and the old lease has not run out.
-    TransferFromSilenced = "transfer_from_silenced",
+    TransferFromUnreachableLeader = "transfer_from_silenced",
     /// During faults, the stable members serve a client after being undisturbed long enough that they must answer.
-    ServedBesideFaults = "served_beside_faults",
+    ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
     /// A disk that has joined in place of a lost one enters an epoch in which it votes.
@@ -145,7 +145,7 @@ macro_rules! sometimes {
 pub(crate) use sometimes;
 
 /// Number of situations, variants and limits together. They are numbered in this order.
-const ALL: usize = FIRST_LIMIT + limits::COUNT;
+const GOAL_COUNT: usize = FIRST_LIMIT + limits::COUNT;
 const FIRST_KIND: usize = Mark::ALL.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 
@@ -153,12 +153,12 @@ const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
-    marks.chain(kinds).chain(limits::names().map(|name| (name, "the end of a range")))
+    marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting")))
 }
 
 /// The situations, variants and limits that a run reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Coverage([u64; ALL.div_ceil(64)]);
+pub struct Coverage([u64; GOAL_COUNT.div_ceil(64)]);
 
 impl Coverage {
     fn set(&mut self, number: usize) {
@@ -174,30 +174,30 @@ impl Coverage {
     }
 
     /// Records that a variant of a message, answer or option has occurred.
-    pub fn saw(&mut self, kind: &impl Kind) {
+    pub fn record_variant(&mut self, kind: &impl Kind) {
         if let Some(number) = kind.number() {
             self.set(FIRST_KIND + number);
         }
     }
 
     /// Records the kind of a request.
-    pub fn saw_request(&mut self, request: &ClientRequest) {
-        self.saw(&request.body);
+    pub fn record_request(&mut self, request: &ClientRequest) {
+        self.record_variant(&request.body);
         match &request.body {
-            Body::Admin(admin) => self.saw(admin),
-            Body::Read { mode, .. } => self.saw(mode),
+            Body::Admin(admin) => self.record_variant(admin),
+            Body::Read { mode, .. } => self.record_variant(mode),
             _ => {}
         }
     }
 
     /// Records the variants and limits that a scenario's settings cover.
-    pub fn settings(&mut self, scenario: &Scenario) {
+    pub fn record_settings(&mut self, scenario: &Scenario) {
         let options = &scenario.cluster.options;
-        self.saw(&scenario.cluster.quorum);
-        self.saw(&options.thrifty);
-        self.saw(&options.delegate);
-        self.saw(&options.participant);
-        self.saw(&options.journal.seal);
+        self.record_variant(&scenario.cluster.quorum);
+        self.record_variant(&options.thrifty);
+        self.record_variant(&options.delegate);
+        self.record_variant(&options.participant);
+        self.record_variant(&options.journal.seal);
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 
@@ -208,11 +208,11 @@ impl Coverage {
 
 /// The number of runs that reached each situation, variant and limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CoverageCounts([u64; ALL]);
+pub struct CoverageCounts([u64; GOAL_COUNT]);
 
 impl Default for CoverageCounts {
     fn default() -> Self {
-        Self([0; ALL])
+        Self([0; GOAL_COUNT])
     }
 }
 
@@ -243,20 +243,20 @@ mod tests {
     #[test]
     fn goals_have_unique_names_and_count_once_per_run() {
         let mut names: Vec<String> = all().map(|(name, _)| name).collect();
-        assert_eq!(names.len(), ALL);
+        assert_eq!(names.len(), GOAL_COUNT);
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{names:?}");
         let (mut one, mut all) = (Coverage::default(), Coverage::default());
         one.insert(Mark::TwoLeaders);
         one.insert(Mark::TwoLeaders);
-        one.saw(&ReadMode::Stale);
-        (0..ALL).for_each(|number| all.set(number));
+        one.record_variant(&ReadMode::Stale);
+        (0..GOAL_COUNT).for_each(|number| all.set(number));
         let (mut covered, mut others) = (CoverageCounts::default(), CoverageCounts::default());
         covered.add(&one);
         others.add(&all);
         covered.merge(&others);
         let twice: Vec<String> = covered.iter().filter(|(_, runs)| *runs == 2).map(|(name, _)| name).collect();
         assert_eq!(twice, ["two_leaders", "ReadMode::Stale"]);
-        assert_eq!(covered.iter().map(|(_, runs)| runs).sum::<u64>(), ALL as u64 + 2);
+        assert_eq!(covered.iter().map(|(_, runs)| runs).sum::<u64>(), GOAL_COUNT as u64 + 2);
     }
 }

@@ -1,15 +1,15 @@
 //! Converts the trace of a run to the data of a diagram: lanes, arrows and spans.
 
 use super::{
-    labels::{Label, family, of_client_note, of_note},
+    labels::{Label, client_note_label, family, note_label},
     model::{
         CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
         Verdict, Write, WriteStatus,
     },
 };
 use crate::{
-    outcome::{Outcome, against_expectation},
-    scenario::{Action, Endpoint, MessageKind, Scenario, Target, faults::Slow},
+    outcome::{Outcome, expectation_mismatch},
+    scenario::{Action, Endpoint, MessageKind, Scenario, Target, faults::Component},
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and says how many characters are
 /// missing.
-const TEXT_MAX: usize = 240;
+const TEXT_CHARS_MAX: usize = 240;
 
 /// Receives the trace events of a run.
 pub struct Builder {
@@ -33,22 +33,23 @@ pub struct Builder {
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
     members: Vec<MemberState>,
-    paused: BTreeMap<u8, u64>,
+    paused_since: BTreeMap<u8, u64>,
     /// Disk operations that have not ended.
     writes: BTreeMap<(NodeId, IncarnationNumber, OpId), usize>,
     operations: BTreeMap<(u8, u32), usize>,
     cuts: BTreeMap<u64, OpenCut>,
     /// The plan line that caused each cut.
-    cut_by: BTreeMap<BlockId, String>,
+    cut_causes: BTreeMap<BlockId, String>,
     /// The latest action of the plan.
-    plan: String,
-    slow: BTreeMap<(NodeId, bool), (u64, Length)>,
+    latest_action: String,
+    /// The start time and added delay of each current slowdown. The flag is true for a disk, false for links.
+    slowdowns: BTreeMap<(NodeId, bool), (u64, Length)>,
 }
 
 struct InFlight {
     position: usize,
     copies: u8,
-    held: Vec<u64>,
+    held_since: Vec<u64>,
 }
 
 struct OpenCut {
@@ -106,42 +107,42 @@ impl Builder {
             kinds: BTreeMap::new(),
             views: Vec::new(),
             members: (0..nodes).map(|_| not_started()).collect(),
-            paused: BTreeMap::new(),
+            paused_since: BTreeMap::new(),
             writes: BTreeMap::new(),
             operations: BTreeMap::new(),
             cuts: BTreeMap::new(),
-            cut_by: BTreeMap::new(),
-            plan: String::new(),
-            slow: BTreeMap::new(),
+            cut_causes: BTreeMap::new(),
+            latest_action: String::new(),
+            slowdowns: BTreeMap::new(),
         }
     }
 
     /// Processes one event.
-    pub fn take(&mut self, now: Time, event: &TraceEvent) {
+    pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
         let at = now.0;
         match event {
             TraceEvent::Sent { .. }
-            | TraceEvent::Repeated { .. }
+            | TraceEvent::Duplicated { .. }
             | TraceEvent::Lost { .. }
-            | TraceEvent::Held { .. }
-            | TraceEvent::Stuck { .. }
+            | TraceEvent::HeldByPause { .. }
+            | TraceEvent::HeldByClog { .. }
             | TraceEvent::Delivered { .. } => self.on_message_event(at, event),
-            TraceEvent::Written { .. } | TraceEvent::Synced { .. } | TraceEvent::SyncFailed { .. } => {
+            TraceEvent::DiskSubmitted { .. } | TraceEvent::Synced { .. } | TraceEvent::SyncFailed { .. } => {
                 self.on_disk_event(at, event)
             }
-            TraceEvent::Begun { .. } | TraceEvent::Ended { .. } => self.on_operation_event(at, event),
+            TraceEvent::OperationBegan { .. } | TraceEvent::OperationEnded { .. } => self.on_operation_event(at, event),
             TraceEvent::Started { .. }
             | TraceEvent::Crashed { .. }
             | TraceEvent::Fenced { .. }
             | TraceEvent::Stopped { .. } => {
                 self.on_incarnation_event(at, event);
             }
-            TraceEvent::Paused { end } => drop(self.paused.entry(self.lane(*end)).or_insert(at)),
+            TraceEvent::Paused { end } => drop(self.paused_since.entry(self.lane(*end)).or_insert(at)),
             TraceEvent::Resumed { end } => self.end_pause(at, self.lane(*end)),
-            TraceEvent::Noted { node, note } => self.add_note(at, *node, note),
-            TraceEvent::ClientNoted { client, note } => {
+            TraceEvent::NodeNote { node, note } => self.add_note(at, *node, note),
+            TraceEvent::ClientNote { client, note } => {
                 let lane = self.nodes + client;
-                if let Some(label) = of_client_note(note) {
+                if let Some(label) = client_note_label(note) {
                     self.add_label(at, Some(lane), label);
                 }
             }
@@ -151,10 +152,12 @@ impl Builder {
 
     /// Completes the diagram at the end of the run.
     pub fn finish(mut self, scenario: &Scenario, outcome: &Outcome) -> Diagram {
-        let end = outcome.violation.as_ref().map_or(outcome.ended, |violation| violation.time.max(outcome.ended)).0;
+        let end =
+            outcome.violation.as_ref().map_or(outcome.end_time, |violation| violation.time.max(outcome.end_time)).0;
         for message in std::mem::take(&mut self.in_flight).into_values() {
             let ends = &mut self.diagram.messages[message.position].ends;
-            let flying = CopyEnd { at: end, how: CopyOutcome::Flying, held: message.held.first().copied(), why: None };
+            let flying =
+                CopyEnd { at: end, how: CopyOutcome::Flying, held: message.held_since.first().copied(), why: None };
             ends.resize(ends.len() + usize::from(message.copies), flying);
         }
         for node in 0..self.nodes {
@@ -163,7 +166,7 @@ impl Builder {
                 self.span(node, LaneState::Down, (from, end), text, None);
             }
         }
-        for lane in std::mem::take(&mut self.paused) {
+        for lane in std::mem::take(&mut self.paused_since) {
             self.span(lane.0, LaneState::Paused, (lane.1, end), "paused".to_string(), None);
         }
         for node in 0..self.nodes {
@@ -177,7 +180,7 @@ impl Builder {
         self.diagram.ended = end;
         self.diagram.shown = (0, end);
         self.diagram.verdict = verdict(scenario, outcome);
-        self.name_views();
+        self.sort_views();
         self.diagram.spans.sort_by_key(|span| (span.from, span.lane, span.to));
         self.diagram
     }
@@ -198,7 +201,7 @@ impl Builder {
         self.views.len() - 1
     }
 
-    fn name_views(&mut self) {
+    fn sort_views(&mut self) {
         let mut order: Vec<usize> = (0..self.views.len()).collect();
         order.sort_by_key(|position| self.views[*position]);
         let mut rank = vec![0; order.len()];
@@ -229,30 +232,30 @@ impl Builder {
                     ends: Vec::new(),
                 };
                 self.diagram.messages.push(message);
-                self.in_flight.insert(*message_id, InFlight { position, copies: 1, held: Vec::new() });
+                self.in_flight.insert(*message_id, InFlight { position, copies: 1, held_since: Vec::new() });
             }
-            TraceEvent::Repeated { message_id, copies } => {
+            TraceEvent::Duplicated { message_id, copies } => {
                 if let Some(message) = self.in_flight.get_mut(message_id) {
                     message.copies = *copies;
                 }
             }
-            TraceEvent::Held { message_id } | TraceEvent::Stuck { message_id } => {
+            TraceEvent::HeldByPause { message_id } | TraceEvent::HeldByClog { message_id } => {
                 if let Some(message) = self.in_flight.get_mut(message_id) {
-                    message.held.push(at);
+                    message.held_since.push(at);
                 }
             }
             TraceEvent::Delivered { message_id } => self.end_copy(*message_id, at, CopyOutcome::Taken, None),
             TraceEvent::Lost { message_id, why } => {
                 self.end_copy(*message_id, at, CopyOutcome::Lost, Some(why.to_string()))
             }
-            other => unreachable!("{other:?} is about no message"),
+            other => unreachable!("{other:?} is not a message event"),
         }
     }
 
     /// Records that one copy of a message has arrived or was lost.
     fn end_copy(&mut self, id: MessageId, at: u64, how: CopyOutcome, why: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
-        let held = if message.held.is_empty() { None } else { Some(message.held.remove(0)) };
+        let held = if message.held_since.is_empty() { None } else { Some(message.held_since.remove(0)) };
         self.diagram.messages[message.position].ends.push(CopyEnd { at, how, held, why });
         message.copies -= 1;
         if message.copies == 0 {
@@ -262,7 +265,7 @@ impl Builder {
 
     fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
         let (key, how) = match event {
-            TraceEvent::Written { node, incarnation, op, file, work, facts } => {
+            TraceEvent::DiskSubmitted { node, incarnation, op, file, work, facts } => {
                 let mut text = format!("{work} {file}");
                 facts.iter().for_each(|fact| text.push_str(&format!("; {fact}")));
                 let index = facts.iter().find_map(|fact| match fact {
@@ -276,7 +279,7 @@ impl Builder {
             }
             TraceEvent::Synced { node, incarnation, op } => ((*node, *incarnation, *op), WriteStatus::Durable),
             TraceEvent::SyncFailed { node, incarnation, op, .. } => ((*node, *incarnation, *op), WriteStatus::Failed),
-            other => unreachable!("{other:?} is about no disk"),
+            other => unreachable!("{other:?} is not a disk event"),
         };
         if let Some(position) = self.writes.remove(&key) {
             let write = &mut self.diagram.writes[position];
@@ -286,7 +289,7 @@ impl Builder {
 
     fn on_operation_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
-            TraceEvent::Begun { client, number, request, .. } => {
+            TraceEvent::OperationBegan { client, number, request, .. } => {
                 self.operations.insert((*client, *number), self.diagram.operations.len());
                 self.diagram.operations.push(Operation {
                     lane: self.nodes + client,
@@ -298,7 +301,7 @@ impl Builder {
                     how: OperationStatus::Open,
                 });
             }
-            TraceEvent::Ended { client, number, outcome, why } => {
+            TraceEvent::OperationEnded { client, number, outcome, why } => {
                 let Some(position) = self.operations.remove(&(*client, *number)) else { return };
                 let operation = &mut self.diagram.operations[position];
                 let reply = Reply(outcome).to_string();
@@ -326,7 +329,7 @@ impl Builder {
             TraceEvent::Crashed { node, power: false } => (*node, "process crashed".to_string()),
             TraceEvent::Fenced { node, fault } => (*node, format!("stopped itself: {fault}")),
             TraceEvent::Stopped { node } => (*node, "stopped cleanly".to_string()),
-            other => unreachable!("{other:?} begins and ends no incarnation"),
+            other => unreachable!("{other:?} neither begins nor ends an incarnation"),
         };
         self.end_states(at, node);
         self.end_pause(at, node.0);
@@ -358,14 +361,14 @@ impl Builder {
     }
 
     fn end_pause(&mut self, at: u64, lane: u8) {
-        if let Some(from) = self.paused.remove(&lane) {
+        if let Some(from) = self.paused_since.remove(&lane) {
             self.span(lane, LaneState::Paused, (from, at), "paused".to_string(), None);
         }
     }
 
     /// Adds a mark for a member's trace event and updates the member's state.
     fn add_note(&mut self, at: u64, node: NodeId, note: &Note) {
-        self.add_label(at, Some(node.0), of_note(note));
+        self.add_label(at, Some(node.0), note_label(note));
         let member = &mut self.members[usize::from(node.0)];
         let follows = match note {
             Note::Opened { promised, .. } => Some(*promised),
@@ -406,22 +409,22 @@ impl Builder {
 
     fn on_fault_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
-            TraceEvent::Acted { action, it, .. } => {
-                self.plan = truncated(&action.to_string());
+            TraceEvent::PlanAction { action, it, .. } => {
+                self.latest_action = truncated(&action.to_string());
                 let lane = match action {
                     // Client operations are drawn separately.
                     Action::Client { .. } => return,
                     action => target(action, *it).map(|node| node.0),
                 };
-                self.add_mark(at, lane, "plan", 1, self.plan.clone());
+                self.add_mark(at, lane, "plan", 1, self.latest_action.clone());
             }
             TraceEvent::NoEffect { .. } => {
-                self.add_mark(at, None, "in vain", 2, format!("{}: changes nothing", self.plan))
+                self.add_mark(at, None, "in vain", 2, format!("{}: changes nothing", self.latest_action))
             }
             TraceEvent::CutOff { block, links } | TraceEvent::Clogged { block, links } => {
                 let links = links.iter().map(|(from, to)| (self.lane(*from), self.lane(*to))).collect();
                 // A recurring cut is labelled with the line that first caused it.
-                let text = self.cut_by.entry(*block).or_insert_with(|| self.plan.clone()).clone();
+                let text = self.cut_causes.entry(*block).or_insert_with(|| self.latest_action.clone()).clone();
                 let cut = OpenCut { block: *block, from: at, text, links };
                 self.cuts.insert(self.cuts.last_key_value().map_or(0, |(last, _)| last + 1), cut);
             }
@@ -441,14 +444,14 @@ impl Builder {
                 self.add_mark(at, None, "healed", 1, event.to_string());
             }
             TraceEvent::Slowed { node, what, by } => {
-                let disk = *what == Slow::Disk;
+                let disk = *what == Component::Disk;
                 self.end_slowdown(at, *node, disk);
                 if *by != Length::ZERO {
-                    self.slow.insert((*node, disk), (at, *by));
+                    self.slowdowns.insert((*node, disk), (at, *by));
                 }
             }
             TraceEvent::Fault { node, text } => self.add_mark(at, Some(node.0), text.label, 1, event.to_string()),
-            TraceEvent::Refused { node, .. } => {
+            TraceEvent::StartRefused { node, .. } => {
                 self.add_mark(at, Some(node.0), "refuses to start", 1, event.to_string())
             }
             TraceEvent::PowerLost { node, .. } => self.add_mark(at, Some(node.0), "unsynced", 2, event.to_string()),
@@ -469,7 +472,7 @@ impl Builder {
             TraceEvent::Disconnected { client } => {
                 self.add_mark(at, Some(self.nodes + client), "disconnected", 1, event.to_string());
             }
-            TraceEvent::Connected { client, .. } | TraceEvent::Broken { client, .. } => {
+            TraceEvent::Connected { client, .. } | TraceEvent::ConnectionBroken { client, .. } => {
                 self.add_mark(at, Some(self.nodes + client), "link", 3, event.to_string());
             }
             TraceEvent::Link { node, .. } => self.add_mark(at, Some(node.0), "link", 3, event.to_string()),
@@ -478,7 +481,7 @@ impl Builder {
     }
 
     fn end_slowdown(&mut self, at: u64, node: NodeId, disk: bool) {
-        if let Some((from, by)) = self.slow.remove(&(node, disk)) {
+        if let Some((from, by)) = self.slowdowns.remove(&(node, disk)) {
             let text = format!("{} slower by {by}", if disk { "disk" } else { "links" });
             self.span(node.0, LaneState::Slow, (from, at), text, None);
         }
@@ -528,7 +531,7 @@ fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
         text: violation.map_or("every property holds".to_string(), |violation| violation.text.clone()),
         oracle: violation.map(|violation| violation.oracle.name()),
         time: violation.map(|violation| violation.time.0),
-        expected: against_expectation(scenario, outcome),
+        expected: expectation_mismatch(scenario, outcome),
         digest: format!("{:016x}", outcome.digest),
         events: outcome.events,
     }
@@ -550,10 +553,10 @@ fn story(text: &str) -> Vec<String> {
     paragraphs
 }
 
-/// Truncates a text to `TEXT_MAX` characters. Descriptions of entries and snapshots can be arbitrarily long.
+/// Truncates a text to `TEXT_CHARS_MAX` characters. Descriptions of entries and snapshots can be arbitrarily long.
 fn truncated(text: &str) -> String {
-    match text.char_indices().nth(TEXT_MAX) {
-        Some((end, _)) => format!("{} … and {} characters more", &text[..end], text[end..].chars().count()),
+    match text.char_indices().nth(TEXT_CHARS_MAX) {
+        Some((end, _)) => format!("{} … and {} more characters", &text[..end], text[end..].chars().count()),
         None => text.to_string(),
     }
 }

@@ -18,7 +18,7 @@ pub struct Label {
 
 /// The label of a member's trace event. Events that other elements of the diagram already show get the lowest
 /// importance.
-pub fn of_note(note: &Note) -> Label {
+pub fn note_label(note: &Note) -> Label {
     let (what, rank, view, index) = match note {
         Note::Leading { view, recovered } => ("leads", 1, Some(*view), Some(*recovered)),
         Note::SteppedDown { view, .. } => ("steps down", 1, Some(*view), None),
@@ -47,8 +47,8 @@ pub fn of_note(note: &Note) -> Label {
         Note::LeaseRead { index } => ("lease read", 2, None, Some(*index)),
         Note::QuorumReadConfirmed { high, .. } => ("quorum read", 2, None, Some(*high)),
         Note::Executed { index, .. } => ("executes", 3, None, Some(*index)),
-        Note::ReadNoted { index } | Note::ReadIndexAnswered { index, .. } => ("reads", 3, None, Some(*index)),
-        Note::ForwardPlaced { index } | Note::Widened { index } | Note::Reassigned { index, .. } => {
+        Note::ReadQueued { index } | Note::ReadIndexAnswered { index, .. } => ("reads", 3, None, Some(*index)),
+        Note::ForwardProposed { index } | Note::Widened { index } | Note::Reassigned { index, .. } => {
             ("note", 3, None, Some(*index))
         }
         _ => ("note", 3, None, None),
@@ -57,16 +57,18 @@ pub fn of_note(note: &Note) -> Label {
 }
 
 /// The label of a client's trace event; `None` if the client's connection events already show it.
-pub fn of_client_note(note: &ClientNote) -> Option<Label> {
+pub fn client_note_label(note: &ClientNote) -> Option<Label> {
     let (what, rank, text) = match note {
         ClientNote::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
-        ClientNote::TimedOut { .. } => ("no answer", 2, "a try is given up as lost".to_string()),
+        ClientNote::TimedOut { .. } => ("no answer", 2, "an attempt has timed out".to_string()),
         ClientNote::GaveUpSession { session, expired } => {
             ("session over", 1, format!("{session}{}", if *expired { " has expired" } else { "" }))
         }
         ClientNote::Suggested { .. } => ("suggests", 2, "asks a member to look for another leader".to_string()),
         ClientNote::Registered { session } => ("session", 3, format!("{session} is open")),
-        ClientNote::Moved { redirected: true, .. } => ("redirected", 3, "a member named the leader".to_string()),
+        ClientNote::Moved { redirected: true, .. } => {
+            ("redirected", 3, "a member redirected the client to the leader".to_string())
+        }
         _ => return None,
     };
     Some(Label { what, rank, text, index: None, view: None })

@@ -7,7 +7,7 @@
 //! as JSON without any `<`, and the script only ever sets text.
 //!
 //! The size of a page is limited. If a run does not fit, its beginning is left out, because any violation is at the
-//! end. The page then names the omitted part.
+//! end. The page then says which part is omitted.
 
 pub mod model;
 
@@ -29,7 +29,7 @@ use model::Diagram;
 
 /// The default limit on the total number of messages, point events, disk operations and client operations on a page.
 /// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
-pub const SHOWN_MAX: usize = 20_000;
+pub const SHOWN_EVENTS_MAX: usize = 20_000;
 
 /// The part of a run to show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,18 +39,18 @@ pub struct Window {
     /// Hides everything that began after this time, in nanoseconds.
     pub to: u64,
     /// Shows at most this many events, keeping the latest.
-    pub most: usize,
+    pub events_max: usize,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { from: 0, to: u64::MAX, most: SHOWN_MAX }
+        Self { from: 0, to: u64::MAX, events_max: SHOWN_EVENTS_MAX }
     }
 }
 
 /// Runs a scenario and converts it to a diagram. `name` and `text` are the name and contents of the scenario file.
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
-    let (builder, outcome) = world.listen(scenario, Builder::new(name, text, scenario), Builder::take);
+    let (builder, outcome) = world.listen(scenario, Builder::new(name, text, scenario), Builder::on_event);
     let mut diagram = builder.finish(scenario, &outcome);
     trim_to_window(&mut diagram, window);
     (diagram, outcome)
@@ -68,37 +68,37 @@ pub fn diagram_of_steps(
     let scenario =
         Scenario { cluster: Cluster { clients: 0, ..trail.scenario.cluster.clone() }, ..trail.scenario.clone() };
     let mut builder = Builder::new(name, text, &scenario);
-    trace.iter().for_each(|(time, event)| builder.take(*time, event));
+    trace.iter().for_each(|(time, event)| builder.on_event(*time, event));
     let ended = trace.last().map_or(Time::ZERO, |(time, _)| *time);
     let violation = finding.map(|(_, (oracle, text))| Violation { oracle, time: ended, text });
-    let outcome = Outcome { events: trace.len() as u64, ended, violation, ..Outcome::default() };
+    let outcome = Outcome { events: trace.len() as u64, end_time: ended, violation, ..Outcome::default() };
     let mut diagram = builder.finish(&scenario, &outcome);
     trim_to_window(&mut diagram, window);
     Ok(diagram)
 }
 
-/// Removes everything outside the time window, and the oldest events in excess of `window.most`.
+/// Removes everything outside the time window, and the oldest events in excess of `window.events_max`.
 fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let total = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));
     retain_between(diagram, from, to);
     let in_window = diagram.size();
-    if in_window > window.most {
+    if in_window > window.events_max {
         let mut ends = end_times(diagram);
         ends.sort_unstable_by_key(|end| std::cmp::Reverse(*end));
-        from = ends[window.most] + 1;
+        from = ends[window.events_max] + 1;
         retain_between(diagram, from, to);
     }
     diagram.shown = (from.min(to), to);
     let (omitted, millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
     if omitted > 0 {
         let why = if diagram.size() < in_window {
-            format!("a page shows {} at most, the last ones", window.most)
+            format!("a page shows {} at most, and keeps the latest", window.events_max)
         } else {
-            "that is the part that was asked for".to_string()
+            "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Shown is {} to {} of {}; {omitted} of {total} events are left out: {why}. See --from, --to and --most.",
+            "Showing {} to {} of {}; {omitted} of {total} events are left out: {why}. See --from, --to and --most.",
             millis(from),
             millis(to),
             millis(diagram.ended)
@@ -108,7 +108,7 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
 
 /// The end time of every event.
 fn end_times(diagram: &Diagram) -> Vec<u64> {
-    let messages = diagram.messages.iter().map(model::Message::last);
+    let messages = diagram.messages.iter().map(model::Message::end_time);
     let marks = diagram.marks.iter().map(|mark| mark.at);
     let writes = diagram.writes.iter().map(|write| write.to);
     let operations = diagram.operations.iter().map(|operation| operation.to);
@@ -117,7 +117,7 @@ fn end_times(diagram: &Diagram) -> Vec<u64> {
 
 /// Removes everything that ended before `from` or began after `to`.
 fn retain_between(diagram: &mut Diagram, from: u64, to: u64) {
-    diagram.messages.retain(|message| message.last() >= from && message.sent <= to);
+    diagram.messages.retain(|message| message.end_time() >= from && message.sent <= to);
     diagram.marks.retain(|mark| (from..=to).contains(&mark.at));
     diagram.writes.retain(|write| write.to >= from && write.from <= to);
     diagram.operations.retain(|operation| operation.to >= from && operation.from <= to);
@@ -128,7 +128,7 @@ fn retain_between(diagram: &mut Diagram, from: u64, to: u64) {
 /// Renders the complete page.
 pub fn html(diagram: &Diagram) -> String {
     const PAGE: &str = include_str!("page.html");
-    let data = serde_json::to_string(diagram).expect("a diagram has no keys but strings");
+    let data = serde_json::to_string(diagram).expect("all keys of a diagram are strings");
     let parts = [
         ("/*STYLE*/", include_str!("page.css").to_string()),
         ("/*DATA*/", escape_markup(&data)),

@@ -281,7 +281,7 @@ impl Diagram {
 
 impl Message {
     /// The time at which the last copy arrived or was lost.
-    pub fn last(&self) -> u64 {
+    pub fn end_time(&self) -> u64 {
         self.ends.iter().map(|end| end.at).fold(self.sent, u64::max)
     }
 }

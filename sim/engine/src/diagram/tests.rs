@@ -9,7 +9,7 @@ use crate::{
     world::trace_event::TraceEvent,
 };
 
-const HOSTILE: &str = "ios-scenario 1
+const SCENARIO_WITH_MARKUP: &str = "ios-scenario 1
 # A story with a </script> in it.
 #
 # And a second paragraph.
@@ -25,7 +25,7 @@ at 900ms c0 put \"</script><!--\" \"<b>&\\x00\"
 run 1500ms
 ";
 
-fn drawn(text: &str, window: Window) -> Diagram {
+fn diagram_of(text: &str, window: Window) -> Diagram {
     let scenario: Scenario = text.parse().expect("the scenario is well formed");
     diagram(&mut World::default(), "a.ios", text, &scenario, window).0
 }
@@ -41,12 +41,12 @@ fn every_message_is_delivered_lost_or_in_flight() {
             _ => {}
         });
         let (diagram, again) =
-            diagram(&mut World::default(), "", "", &scenario, Window { most: usize::MAX, ..Window::default() });
+            diagram(&mut World::default(), "", "", &scenario, Window { events_max: usize::MAX, ..Window::default() });
         assert_eq!(outcome, again, "seed {seed}: drawing does not affect the run");
         let ends = |how| diagram.messages.iter().flat_map(|one| &one.ends).filter(|end| end.how == how).count();
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
-            assert!(!message.ends.is_empty() && message.last() <= diagram.ended, "{message:?}");
+            assert!(!message.ends.is_empty() && message.end_time() <= diagram.ended, "{message:?}");
             assert!(message.ends.iter().all(|end| end.at >= message.sent), "{message:?}");
             assert!(message.ends.iter().all(|end| end.held.is_none_or(|held| held <= end.at)), "{message:?}");
         }
@@ -55,7 +55,7 @@ fn every_message_is_delivered_lost_or_in_flight() {
 
 #[test]
 fn faults_and_leaders_are_spans_of_their_lanes() {
-    let diagram = drawn(HOSTILE, Window::default());
+    let diagram = diagram_of(SCENARIO_WITH_MARKUP, Window::default());
     let names: Vec<&str> = diagram.lanes.iter().map(|lane| lane.name.as_str()).collect();
     assert_eq!(names, ["n0", "n1", "n2", "c0", "c1"]);
     let counts = diagram.counts();
@@ -85,8 +85,8 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
 
 #[test]
 fn a_violation_is_shown_with_its_time() {
-    let text = HOSTILE.replace("run 1500ms", "run 950ms\nliveness within=1ms");
-    let diagram = drawn(&text, Window::default());
+    let text = SCENARIO_WITH_MARKUP.replace("run 1500ms", "run 950ms\nliveness within=1ms");
+    let diagram = diagram_of(&text, Window::default());
     assert_eq!((diagram.verdict.oracle, diagram.verdict.time), (Some("liveness"), Some(951_000_000)));
     assert_eq!((diagram.counts().violations, diagram.ended), (1, 951_000_000));
     assert!(diagram.verdict.expected.is_some(), "the scenario expects no violation");
@@ -94,31 +94,31 @@ fn a_violation_is_shown_with_its_time() {
 
 #[test]
 fn values_are_escaped_in_html() {
-    let diagram = drawn(HOSTILE, Window::default());
+    let diagram = diagram_of(SCENARIO_WITH_MARKUP, Window::default());
     let page = html(&diagram);
     assert!(diagram.operations.iter().any(|operation| operation.asked.contains("</script><!--")));
     assert_eq!((page.matches("</script").count(), page.matches("<!--").count()), (2, 0));
     let (_, rest) = page.split_once("id=\"data\">").expect("the page has data");
     let (json, _) = rest.split_once("</script>").expect("the data element is closed");
     let data: serde_json::Value = serde_json::from_str(json).expect("the data is JSON");
-    assert_eq!(data["scenario"].as_str(), Some(HOSTILE));
+    assert_eq!(data["scenario"].as_str(), Some(SCENARIO_WITH_MARKUP));
     for reference in ["http:", "https:", "url(", "@import", " src="] {
         assert!(!page.contains(reference), "{reference} refers to an external resource");
     }
-    assert_eq!(page, html(&drawn(HOSTILE, Window::default())), "the same run yields the same page");
+    assert_eq!(page, html(&diagram_of(SCENARIO_WITH_MARKUP, Window::default())), "the same run yields the same page");
 }
 
 #[test]
 fn page_size_is_limited_and_truncation_is_reported() {
-    let whole = drawn(HOSTILE, Window::default());
-    let truncated = drawn(HOSTILE, Window { most: 100, ..Window::default() });
+    let whole = diagram_of(SCENARIO_WITH_MARKUP, Window::default());
+    let truncated = diagram_of(SCENARIO_WITH_MARKUP, Window { events_max: 100, ..Window::default() });
     assert!(truncated.size() <= 100 && truncated.size() > 50, "{}", truncated.size());
     let left_out = truncated.left_out.as_deref().expect("the omission is reported");
     let numbers = format!("{} of {} events are left out", whole.size() - truncated.size(), whole.size());
     assert!(left_out.contains(&numbers) && left_out.contains("100 at most"), "{left_out}");
     assert_eq!(truncated.shown.1, truncated.ended, "the end of the run is kept");
 
-    let part = drawn(HOSTILE, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });
+    let part = diagram_of(SCENARIO_WITH_MARKUP, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });
     assert_eq!(part.shown, (650_000_000, 750_000_000));
     assert!(part.left_out.expect("the omission is reported").contains("asked for"));
     assert!(part.marks.iter().all(|mark| (650_000_000..=750_000_000).contains(&mark.at)));

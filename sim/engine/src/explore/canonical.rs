@@ -3,7 +3,7 @@
 //! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search must treat them as
 //! one state, or it would never end. The node's fields are private, but its `Debug` output shows them. That text is
 //! reduced as follows:
-//! - fields in [`DROPPED`] are left out, as is most of the journal, whose content the search tracks separately;
+//! - fields in [`IGNORED_FIELDS`] are left out, as is most of the journal, whose content the search tracks separately;
 //! - a time is replaced by its relation to the node's clock: past, present or future. That is enough, because time
 //!   passes only in steps that are longer than every timeout;
 //! - a journal position is replaced by its distance from the durable position;
@@ -16,28 +16,30 @@ use super::tables::FETCHES_MAX;
 use iosdb_core::{Span, Time};
 
 /// Fields that do not affect a node's behaviour, each with the reason why.
-pub const DROPPED: &[(&str, &str)] = &[
+pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("config", "never changes"),
     ("options", "never changes"),
     ("history", "follows from the committed entries"),
     ("rng", "only varies timeouts"),
     ("latencies", "statistics"),
     ("batch_delay", "statistics: how long batches wait for more requests"),
-    ("connections", "clients take every answer"),
-    ("contact", "only for pre-votes, which always succeed"),
+    ("connections", "clients read every answer at once"),
+    ("last_contact", "only for pre-votes, which always succeed"),
     ("disconnected_at", "only for pre-votes"),
     ("progress", "only for pre-votes"),
     ("election_reset_at", "only for elections that clients suggest"),
     ("grants", "only for leases, which are not explored"),
-    ("agreed", "only for the bootstrap"),
+    ("bootstrapped_members", "only for the bootstrap"),
     ("round", "counts heartbeats, and their answers are not explored"),
-    ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
+    ("bytes_added", "a sum over the whole incarnation, only for snapshots by size, which are off"),
+    ("bytes_added_at_durable", "an earlier value of `bytes_added`"),
+    ("bytes_added_at_latest", "an earlier value of `bytes_added`"),
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
-const DROPPED_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
+const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
 
 /// The retransmission backoff stops growing after this many retries.
-const RESENT_MAX: u64 = 4;
+const RETRANSMISSIONS_MAX: u64 = 4;
 /// After this many stalls, a snapshot transfer can be replaced by another one. Further stalls have no effect.
 const STALLS_MAX: u64 = 2;
 
@@ -45,11 +47,11 @@ const STALLS_MAX: u64 = 2;
 /// further crash is possible.
 pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value_len(&text[start..])]);
-    let durable = (number(journal, "synced"), number(journal, "durable"));
-    Reader { now, crash_free, journal, durable }.reduce(text)
+    let durable = (number(journal, "synced"), number(journal, "durable_changes"));
+    Canonicalizer { now, crash_free, journal, durable }.reduce(text)
 }
 
-struct Reader<'a> {
+struct Canonicalizer<'a> {
     now: Time,
     crash_free: bool,
     journal: &'a str,
@@ -57,7 +59,7 @@ struct Reader<'a> {
     durable: (u64, u64),
 }
 
-impl Reader<'_> {
+impl Canonicalizer<'_> {
     fn reduce(&self, text: &str) -> String {
         let mut canonical_form = String::with_capacity(text.len() / 2);
         // The text up to `copied` is already processed.
@@ -96,20 +98,17 @@ impl Reader<'_> {
             }
             // The state of the service is opaque and is copied verbatim.
             "service" if is_field => Some(rest[..value_len(rest)].to_string()),
-            "resent" if is_field => Some(capped_count(RESENT_MAX, &rest[2..value_len(rest)])),
+            "resent" if is_field => Some(capped_count(RETRANSMISSIONS_MAX, &rest[2..value_len(rest)])),
             "stalls" if is_field => Some(capped_count(STALLS_MAX, &rest[2..value_len(rest)])),
             // The number of the latest request for missing entries.
             "counter" if is_field => Some(capped_count(FETCHES_MAX, &rest[2..value_len(rest)])),
-            // A numeric `begun` is the log length when a snapshot began, and is dropped. Other fields of that name are
-            // times, which matter.
-            "begun" if is_field && rest[2..value_len(rest)].trim().parse::<u64>().is_ok() => Some(String::new()),
             "withheld" if is_field => Some(self.withheld(&rest[..value_len(rest)])),
             "Ticket" => {
                 let ticket = &rest[..value_len(rest)];
                 let ahead = |name, durable| number(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
-            _ if is_field && is_dropped(word, self.crash_free) => Some(String::new()),
+            _ if is_field && is_ignored(word, self.crash_free) => Some(String::new()),
             _ if is_field => None,
             _ => word.parse().ok().map(|Span(time)| format!("{:?}", time.cmp(&self.now.0))),
         }
@@ -138,8 +137,8 @@ fn capped_count(limit: u64, count: &str) -> String {
     count.trim().parse().map_or_else(|_| count.to_string(), |count: u64| format!("#{}", count.min(limit)))
 }
 
-fn is_dropped(word: &str, crash_free: bool) -> bool {
-    DROPPED.iter().any(|(name, _)| *name == word) || crash_free && DROPPED_IF_CRASH_FREE.contains(&word)
+fn is_ignored(word: &str, crash_free: bool) -> bool {
+    IGNORED_FIELDS.iter().any(|(name, _)| *name == word) || crash_free && IGNORED_FIELDS_IF_CRASH_FREE.contains(&word)
 }
 
 /// The value of the first field with this name.

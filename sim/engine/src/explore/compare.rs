@@ -1,26 +1,26 @@
 //! Checks that merged members behave alike.
 //!
 //! The search merges members with equal canonical forms. This module feeds the same events to two such members. If
-//! their successors also have equal canonical forms, they send the same messages, then no later event can tell them
+//! their successors also have equal canonical forms and send the same messages, then no later event can tell them
 //! apart either.
 
 use super::{
     member::{Environment, ExploredMember},
-    tables::{Computed, EventCode, Key, Tables},
+    tables::{ComputedOutcome, EventCode, Key, Tables},
 };
 use std::collections::BTreeSet;
 
 /// Maximum number of messages that are delivered to one pair of merged members.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the member that it was merged into, `into`. The error names the event after which they
+/// Compares `member` with the member that it was merged into, `into`. The error states the event after which they
 /// differ.
 pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[into as usize];
     let local_events = [
         summary.next_view.map(EventCode::campaign),
         summary.accepts_write.then_some(EventCode::REQUEST),
-        summary.writes.then_some(EventCode::SYNC),
+        summary.is_writing.then_some(EventCode::SYNC),
         (!member.is_crash_free()).then_some(EventCode::crash(true)),
     ];
     let messages = (0..tables.messages.len() as u32).filter(|message| tables.receiver(*message) == member.position());
@@ -59,7 +59,7 @@ pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Opt
                 None => {
                     let (member, results) =
                         (&tables.members[*next as usize], tables.results(&tables.members[*next as usize], code, env));
-                    results.iter().all(|result| result.canonical_form == member.hash() && result.sent.is_empty())
+                    results.iter().all(|result| result.canonical_hash == member.hash() && result.sent.is_empty())
                 }
             };
             if !has_no_effect {
@@ -71,20 +71,20 @@ pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Opt
     None
 }
 
-fn is_alike(one: &Computed, other: &Computed) -> bool {
-    let sent = |computed: &Computed| {
+fn is_alike(one: &ComputedOutcome, other: &ComputedOutcome) -> bool {
+    let sent = |computed: &ComputedOutcome| {
         let mut hashes: Vec<u64> = computed.sent.iter().map(|(hash, _)| *hash).collect();
         hashes.sort_unstable();
         hashes.dedup();
         hashes
     };
-    one.canonical_form == other.canonical_form && sent(one) == sent(other)
+    one.canonical_hash == other.canonical_hash && sent(one) == sent(other)
 }
 
 /// The first difference between two results.
-fn difference(one: &[Computed], other: &[Computed]) -> Option<String> {
+fn difference(one: &[ComputedOutcome], other: &[ComputedOutcome]) -> Option<String> {
     let (one, other) = one.iter().zip(other).find(|(one, other)| !is_alike(one, other))?;
-    if one.canonical_form == other.canonical_form {
+    if one.canonical_hash == other.canonical_hash {
         return Some(format!("one sends {:?}, the other {:?}", one.sent, other.sent));
     }
     let (one, other) = (one.member.canonical_form(), other.member.canonical_form());

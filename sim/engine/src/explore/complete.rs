@@ -27,15 +27,15 @@ pub struct Explored {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
     /// These steps violate a property. No shorter path does.
-    Broken(Finding, Box<Trail>),
+    Violated(Finding, Box<Trail>),
     /// No visited state violates a property. The numbers show how thoroughly the assumptions of the search were
     /// checked.
-    Holds { pairs: usize, forgotten: usize, seconds: f64 },
+    Holds { merged_pairs: usize, pruned_messages: usize, seconds: f64 },
 }
 
 /// Explores one set-up. Fails if the settings are invalid, or if the search cannot be relied on.
 pub fn explore(setup: &Setup, limits: Limits) -> Result<Explored, String> {
-    let mut kept = BTreeSet::new();
+    let mut unprunable_kinds = BTreeSet::new();
     loop {
         #[expect(clippy::disallowed_types, reason = "how long a search may take is real time; no state depends on it")]
         let began = std::time::Instant::now();
@@ -43,19 +43,19 @@ pub fn explore(setup: &Setup, limits: Limits) -> Result<Explored, String> {
             report.states >= limits.states || limits.time.is_some_and(|limit| began.elapsed() >= limit)
         };
         let mut search = Search::new(setup, limits.jobs)?;
-        search.kept.clone_from(&kept);
+        search.unprunable_kinds.clone_from(&unprunable_kinds);
         let report = search.run(&should_stop);
-        if let Some((path, finding)) = &report.found {
+        if let Some((path, finding)) = &report.counterexample {
             let trail = Trail::of(&search, path, finding)?;
-            return Ok(Explored { verdict: Verdict::Broken(finding.clone(), Box::new(trail)), report });
+            return Ok(Explored { verdict: Verdict::Violated(finding.clone(), Box::new(trail)), report });
         }
         match search.check().map_err(|difference| format!("this search proves nothing: {difference}"))? {
-            Check::Keep(kind) => {
-                kept.insert(kind);
+            Check::DisablePruning(kind) => {
+                unprunable_kinds.insert(kind);
             }
-            Check::Passed { pairs, forgotten } => {
+            Check::Passed { merged_pairs, pruned_messages } => {
                 let seconds = began.elapsed().as_secs_f64();
-                return Ok(Explored { verdict: Verdict::Holds { pairs, forgotten, seconds }, report });
+                return Ok(Explored { verdict: Verdict::Holds { merged_pairs, pruned_messages, seconds }, report });
             }
         }
     }

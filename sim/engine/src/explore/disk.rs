@@ -11,14 +11,14 @@ use std::{collections::BTreeMap, sync::Arc};
 /// The content of a disk.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    last: Option<Arc<Performed>>,
-    witness: DurabilityTracker,
+    last: Option<Arc<CompletedOperation>>,
+    durability: DurabilityTracker,
     pub summary: Summary,
 }
 
 #[derive(Debug)]
-struct Performed {
-    before: Option<Arc<Performed>>,
+struct CompletedOperation {
+    previous: Option<Arc<CompletedOperation>>,
     action: DiskAction,
 }
 
@@ -36,8 +36,8 @@ pub struct Summary {
 impl Disk {
     /// Records that an operation has become durable. Returns the journal facts that are durable as a result.
     pub fn perform(&mut self, action: DiskAction) -> Vec<Fact> {
-        let facts = self.witness.durable(&action, |_| {});
-        self.last = Some(Arc::new(Performed { before: self.last.take(), action }));
+        let facts = self.durability.durable(&action, |_| {});
+        self.last = Some(Arc::new(CompletedOperation { previous: self.last.take(), action }));
         for fact in &facts {
             self.summary.add(fact);
         }
@@ -46,7 +46,7 @@ impl Disk {
 
     /// The files, as a restart reads them.
     pub fn files(&self) -> RamDisk {
-        let performed = std::iter::successors(self.last.as_deref(), |last| last.before.as_deref());
+        let performed = std::iter::successors(self.last.as_deref(), |last| last.previous.as_deref());
         let actions: Vec<&DiskAction> = performed.map(|performed| &performed.action).collect();
         let mut files = RamDisk::default();
         for action in actions.into_iter().rev() {

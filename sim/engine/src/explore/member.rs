@@ -6,7 +6,7 @@
 
 use super::{canonical::canonical_form, disk::Disk, program::Program};
 use crate::{
-    guard::caught,
+    guard::catch_panic,
     oracle::Oracle,
     subject::AnyService,
     world::{
@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The time at which the cluster is bootstrapped.
 pub const START: Time = Time(3_600_000_000_000);
 /// A time step that is longer than the sum of all timeouts.
-const PAUSE: Span = Span::secs(60);
+const LONG_PAUSE: Span = Span::secs(60);
 /// Maximum number of loop iterations after one input. A node that needs more is in a livelock.
 const ITERATIONS_MAX: usize = 1000;
 
@@ -55,14 +55,14 @@ pub enum Event {
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
         /// Whether no further crash follows on this path of the search.
-        last: bool,
+        is_last_crash: bool,
     },
     /// Another member has restarted as `incarnation`.
     Restarted {
         peer: NodeId,
         incarnation: Incarnation,
         /// Whether no further crash follows on this path of the search.
-        last: bool,
+        is_last_crash: bool,
     },
 }
 
@@ -110,9 +110,9 @@ pub struct ExploredMember {
     pending: VecDeque<(OpId, DiskAction)>,
     pub record: Record,
     /// Whether the member is the leader, according to its own trace events.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Whether the member leads and accepts requests.
-    pub open: bool,
+    pub accepts_requests: bool,
     /// Whether no crash will follow. If so, every disk operation is completed at once, and nobody reads the disk again.
     crash_free: bool,
     /// The last view for which the member became a candidate since it started.
@@ -141,8 +141,8 @@ impl ExploredMember {
             disk,
             pending: VecDeque::new(),
             record,
-            leads: false,
-            open: false,
+            is_leader: false,
+            accepts_requests: false,
             crash_free: false,
             candidate_view: View::ZERO,
             pre_vote: None,
@@ -182,7 +182,7 @@ impl ExploredMember {
     }
 
     /// Whether a client write is waiting for room in the window. Further writes would only enlarge the queued batch.
-    pub fn has_queue(&self) -> bool {
+    pub fn has_queued_write(&self) -> bool {
         self.node.report().queued.used > 0
     }
 
@@ -191,7 +191,7 @@ impl ExploredMember {
     }
 
     /// The last index of the member's log.
-    pub fn last(&self) -> Index {
+    pub fn last_index(&self) -> Index {
         self.node.status().last
     }
 
@@ -211,7 +211,7 @@ impl ExploredMember {
                 }
                 Output::Note(note) => {
                     self.on_note(&note);
-                    self.record_event(|member| TraceEvent::Noted { node: member.id, note });
+                    self.record_event(|member| TraceEvent::NodeNote { node: member.id, note });
                 }
                 Output::Fence(fault) => {
                     self.report_violation(Oracle::Health, format!("{} stops itself: {fault}", self.id))
@@ -234,12 +234,12 @@ impl ExploredMember {
                 self.complete(position, sent);
             }
         }
-        self.report_violation(Oracle::Health, format!("{} never comes to rest", self.id));
+        self.report_violation(Oracle::Health, format!("{} never becomes idle", self.id));
     }
 
     /// Completes the operation at `position`.
     fn complete(&mut self, position: usize, sent: &mut Vec<Sent>) {
-        let (op, action) = self.pending.remove(position).expect("it is in progress");
+        let (op, action) = self.pending.remove(position).expect("the operation is pending");
         self.record_event(|member| TraceEvent::Synced {
             node: member.id,
             incarnation: member.incarnation_number(),
@@ -276,7 +276,7 @@ impl ExploredMember {
     }
 
     /// Starts to record trace events.
-    pub fn trace(&mut self) {
+    pub fn start_trace(&mut self) {
         self.trace = Some(Vec::new());
     }
 
@@ -298,7 +298,7 @@ impl ExploredMember {
             DiskAction::Remove { .. } => (DiskWork::Remove, Vec::new()),
             DiskAction::Read { .. } => (DiskWork::Read, Vec::new()),
         };
-        TraceEvent::Written {
+        TraceEvent::DiskSubmitted {
             node: self.id,
             incarnation: self.incarnation_number(),
             op,
@@ -330,9 +330,9 @@ impl ExploredMember {
             }
             Note::Promised { view } if view.node == self.id => self.candidate_view = *view,
             Note::PreVoteStarted { view } => self.pre_vote = Some(*view),
-            Note::Leading { .. } => self.leads = true,
-            Note::WindowOpened { .. } => self.open = true,
-            Note::SteppedDown { .. } => (self.leads, self.open) = (false, false),
+            Note::Leading { .. } => self.is_leader = true,
+            Note::WindowOpened { .. } => self.accepts_requests = true,
+            Note::SteppedDown { .. } => (self.is_leader, self.accepts_requests) = (false, false),
             _ => {}
         }
     }
@@ -353,8 +353,8 @@ impl ExploredMember {
 
     /// The possible results of an event.
     pub fn successors_unguarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
-        if let Event::Crash { last } = event {
-            return self.crash_outcomes(*last, env);
+        if let Event::Crash { is_last_crash } = event {
+            return self.crash_outcomes(*is_last_crash, env);
         }
         let (mut next, mut sent) = (self.clone(), Vec::new());
         next.apply_event(event, env, &mut sent);
@@ -366,10 +366,10 @@ impl ExploredMember {
 
     /// Like [`ExploredMember::successors_unguarded`], but a panic in the node becomes a finding.
     pub fn successors(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
-        caught(|| self.successors_unguarded(event, env)).unwrap_or_else(|message| {
-            let mut broken = self.clone();
-            broken.report_violation(Oracle::Health, format!("an assertion does not hold in {}: {message}", self.id));
-            Vec::from([(broken, Vec::new())])
+        catch_panic(|| self.successors_unguarded(event, env)).unwrap_or_else(|message| {
+            let mut failed = self.clone();
+            failed.report_violation(Oracle::Health, format!("an assertion fails in {}: {message}", self.id));
+            Vec::from([(failed, Vec::new())])
         })
     }
 
@@ -385,26 +385,26 @@ impl ExploredMember {
             }
             Event::ReceiveLate { from, message } => {
                 self.sync(sent);
-                self.now = self.now + PAUSE;
+                self.now = self.now + LONG_PAUSE;
                 self.feed(Input::Peer { from: *from, message: message.clone() }, sent);
             }
             Event::Campaign { view } => self.campaign(*view, env, sent),
             Event::Request => self.request(env, sent),
             Event::Sync => self.sync(sent),
-            Event::Restarted { peer, incarnation, last } => {
-                self.crash_free |= last;
+            Event::Restarted { peer, incarnation, is_last_crash } => {
+                self.crash_free |= is_last_crash;
                 self.feed(Input::Link { peer: *peer, up: false }, sent);
                 self.feed(Input::Link { peer: *peer, up: true }, sent);
                 self.receive_hello(*peer, *incarnation, env, sent);
                 self.sync(sent);
             }
-            Event::Crash { .. } => unreachable!("it has several results"),
+            Event::Crash { .. } => unreachable!("`crash_outcomes` handles a crash"),
         }
         self.run_timers(sent);
     }
 
     fn request(&mut self, env: &Environment, sent: &mut Vec<Sent>) {
-        let index = self.last().next();
+        let index = self.last_index().next();
         let requests = match env.replacement.clone() {
             Some(Replacement { change, report: (from, standing) }) if (self.id, index) == (NodeId(0), Index(1)) => {
                 self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(standing)) }, sent);
@@ -432,7 +432,7 @@ impl ExploredMember {
         for _ in 0..2 {
             if self.pre_vote.is_none() {
                 self.sync(sent);
-                self.now = self.now + PAUSE;
+                self.now = self.now + LONG_PAUSE;
                 self.run_timers(sent);
             }
         }
@@ -451,7 +451,7 @@ impl ExploredMember {
 
     /// The possible states of the member after a crash: one for each subset of the pending disk operations that could
     /// have completed.
-    fn crash_outcomes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
+    fn crash_outcomes(&self, is_last_crash: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut worklist = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
         while let Some((completed, state, sent)) = worklist.pop() {
@@ -464,7 +464,7 @@ impl ExploredMember {
             }
             found.entry(completed).or_insert((state.disk, state.record, sent));
         }
-        found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, last, env)).collect()
+        found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, is_last_crash, env)).collect()
     }
 
     fn restarted(
@@ -472,7 +472,7 @@ impl ExploredMember {
         disk: Disk,
         record: Record,
         mut sent: Vec<Sent>,
-        last: bool,
+        is_last_crash: bool,
         env: &Environment,
     ) -> (ExploredMember, Vec<Sent>) {
         let config = &env.configs[usize::from(self.id.0)];
@@ -489,11 +489,10 @@ impl ExploredMember {
         if let Some(highest_promise) =
             member.record.highest_promise.filter(|highest_promise| promised < *highest_promise)
         {
-            let text =
-                format!("{} starts again with a promise of {promised}, but has promised {highest_promise}", self.id);
+            let text = format!("{} restarts with a promise of {promised}, but has promised {highest_promise}", self.id);
             member.report_violation(Oracle::Promise, text);
         }
-        member.crash_free = last;
+        member.crash_free = is_last_crash;
         if self.trace.is_some() {
             member.trace =
                 Some(Vec::from([TraceEvent::Started { node: self.id, incarnation: member.incarnation_number() }]));
@@ -517,8 +516,8 @@ impl ExploredMember {
             return format!("{:?}{:?}", self.id, self.finding);
         }
         let mut text = canonical_form(&self.text(), self.now, self.crash_free);
-        let Self { record, leads, open, crash_free, .. } = self;
-        write!(text, "{record:?}{leads}{open}{crash_free}").expect("writing to a string cannot fail");
+        let Self { record, is_leader, accepts_requests, crash_free, .. } = self;
+        write!(text, "{record:?}{is_leader}{accepts_requests}{crash_free}").expect("writing to a string cannot fail");
         if !self.crash_free {
             write!(text, "{:?}", self.disk.summary).expect("writing to a string cannot fail");
             for (_, action) in &self.pending {

@@ -32,4 +32,4 @@ pub use complete::{Explored, Limits, Verdict, explore};
 pub use program::Program;
 pub use replay::Replayed;
 pub use setup::{Bounds, Setup};
-pub use trail::{Trail, is_trail, parsed};
+pub use trail::{Trail, is_trail, parse_scenario_lines};

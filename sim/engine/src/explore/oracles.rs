@@ -6,7 +6,7 @@ use iosdb_core::{Digest, Index, NodeId, NodeSet, QuorumSystem, View};
 use std::collections::BTreeMap;
 
 /// The first violated property. `quorums` holds the quorum system of each epoch.
-pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<Finding> {
+pub fn first_violation(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<Finding> {
     if let Some(finding) = members.iter().find_map(|member| member.finding.clone()) {
         return Some(finding);
     }
@@ -33,7 +33,7 @@ pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<F
         |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, known_digest)| known_digest != digest);
     let found = committed.into_iter().find(|(_, (index, digest))| not_chosen(index, digest));
     let finding = found.map(|(node, (index, digest))| {
-        (Oracle::Commit, format!("{node} takes {digest} at index {index} for committed, which no quorum has accepted"))
+        (Oracle::Commit, format!("{node} has committed {digest} at index {index}, but no quorum has accepted it"))
     });
     finding.or_else(|| different_states(members))
 }

@@ -17,7 +17,7 @@ use crate::{
 use iosdb_core::{NodeId, Time};
 
 /// The time between two steps in a trace.
-const STEP: u64 = 1_000_000;
+const STEP_NANOS: u64 = 1_000_000;
 
 /// A cluster during the replay of a trail.
 pub struct Replay {
@@ -42,7 +42,7 @@ impl Replay {
     /// The cluster before the first step.
     pub fn begin(setup: &Setup) -> Result<Self, String> {
         let InitialCluster { mut members, env } = setup.bootstrap()?;
-        members.iter_mut().for_each(ExploredMember::trace);
+        members.iter_mut().for_each(ExploredMember::start_trace);
         let mut replay = Self { members, env, crashes: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
         for node in setup.cluster.members() {
             replay.record_event(TraceEvent::Started { node, incarnation: 1 });
@@ -51,12 +51,12 @@ impl Replay {
     }
 
     fn record_event(&mut self, event: TraceEvent) {
-        self.trace.push((Time(self.steps * STEP), event));
+        self.trace.push((Time(self.steps * STEP_NANOS), event));
     }
 
     /// Identifies a message for a step: its subject, and its position among messages with the same sender, receiver and
     /// subject.
-    pub fn name(&self, message: &Message) -> Option<(Subject, u32)> {
+    pub fn identify(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut matching = self.matching_positions(message.from, message.to, subject);
         let nth = matching.position(|position| self.sent[position].0 == *message)?;
@@ -71,7 +71,7 @@ impl Replay {
     }
 
     /// Takes one step. Returns the property that it breaks, if any. Fails if the step is not possible.
-    pub fn take(&mut self, step: &Step) -> Result<Option<Finding>, String> {
+    pub fn take_step(&mut self, step: &Step) -> Result<Option<Finding>, String> {
         self.steps += 1;
         match step {
             Step::Campaign(view) => self.apply_event(view.node, &Event::Campaign { view: *view }, 0)?,
@@ -92,17 +92,17 @@ impl Replay {
             }
         }
         let members: Vec<&ExploredMember> = self.members.iter().collect();
-        Ok(oracles::broken(&members, &self.env.quorums))
+        Ok(oracles::first_violation(&members, &self.env.quorums))
     }
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
         let restarts = |member: &ExploredMember| member.incarnation().0 - 1;
         let is_last = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
         self.record_event(TraceEvent::Crashed { node, power: true });
-        self.apply_event(node, &Event::Crash { last: is_last }, variant)?;
+        self.apply_event(node, &Event::Crash { is_last_crash: is_last }, variant)?;
         let incarnation = self.members[position(node)].incarnation();
         for other in (0..self.members.len()).map(|id| NodeId(id as u8)).filter(|other| *other != node) {
-            self.apply_event(other, &Event::Restarted { peer: node, incarnation, last: is_last }, 0)?;
+            self.apply_event(other, &Event::Restarted { peer: node, incarnation, is_last_crash: is_last }, 0)?;
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Replay {
             TraceEvent::Sent { message_id, .. } => match self.sent[message_id.0 as usize].1 {
                 0 => Some(TraceEvent::Lost { message_id: *message_id, why: Loss::Dropped }),
                 1 => None,
-                copies => Some(TraceEvent::Repeated { message_id: *message_id, copies }),
+                copies => Some(TraceEvent::Duplicated { message_id: *message_id, copies }),
             },
             _ => None,
         };
@@ -163,7 +163,8 @@ impl Trail {
             let node = NodeId(*member as u8);
             let deliver = |from, message, late| {
                 let message = Message { from, to: node, message };
-                let (subject, nth) = replay.name(&message).ok_or_else(|| format!("{message:?} was not sent again"))?;
+                let (subject, nth) =
+                    replay.identify(&message).ok_or_else(|| format!("{message:?} was not sent during the replay"))?;
                 Ok::<_, String>(Step::Deliver { from, to: node, subject, nth, late })
             };
             let step = match search.tables.event(*code) {
@@ -173,9 +174,9 @@ impl Trail {
                 Event::Crash { .. } => Step::Crash { node, variant: *variant },
                 Event::Receive { from, message } => deliver(from, message, false)?,
                 Event::ReceiveLate { from, message } => deliver(from, message, true)?,
-                Event::Restarted { .. } => unreachable!("it belongs to a crash"),
+                Event::Restarted { .. } => unreachable!("a restart is part of a crash step"),
             };
-            replay.take(&step)?;
+            replay.take_step(&step)?;
             steps.push(step);
         }
         let (cluster, expect) = (setup.cluster.clone(), Expect::Violation(finding.0));
@@ -189,10 +190,10 @@ impl Trail {
         let mut replay = Replay::begin(&setup)?;
         let mut finding = None;
         for (number, step) in self.steps.iter().enumerate() {
-            let found = replay.take(step).map_err(|error| format!("step {}: {error}", number + 1))?;
+            let found = replay.take_step(step).map_err(|error| format!("step {}: {error}", number + 1))?;
             if let Some(found) = found {
                 let (oracle, text) = found.clone();
-                let time = Time(replay.steps * STEP);
+                let time = Time(replay.steps * STEP_NANOS);
                 replay.record_event(TraceEvent::Violated(Violation { oracle, time, text }));
                 finding = Some((number + 1, found));
                 break;

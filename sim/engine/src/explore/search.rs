@@ -23,7 +23,7 @@ use std::{
 };
 
 /// The number of states expanded between two checks of the limits.
-const BLOCK: usize = 1 << 16;
+const STATES_PER_BLOCK: usize = 1 << 16;
 /// The number of steps computed in one batch. It is limited because their results are large.
 const STEPS_PER_BATCH: usize = 1 << 12;
 /// Limit on the number of merged members that are kept as samples for a later comparison.
@@ -91,25 +91,27 @@ pub struct Report {
     /// The search depth: every visited state was reached within this many steps.
     pub depth: u32,
     /// The number of states that were reached but not expanded. Zero if the search is complete.
-    pub left: u64,
+    pub unexpanded_states: u64,
     /// The numbers of distinct member states, messages, and member steps.
     pub members: u64,
     pub messages: u64,
     pub steps: u64,
-    pub found: Option<(Vec<Choice>, Finding)>,
+    pub counterexample: Option<(Vec<Choice>, Finding)>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { states, depth, left, members, steps, .. } = self;
+        let Self { states, depth, unexpanded_states, members, steps, .. } = self;
         writeln!(
             f,
             "  {states} states in up to {depth} steps, from {steps} distinct steps of {members} distinct members"
         )?;
-        match (&self.found, left) {
+        match (&self.counterexample, unexpanded_states) {
             (Some(_), _) => Ok(()),
             (None, 0) => writeln!(f, "  complete: no behaviour within these bounds breaks a property"),
-            (None, left) => writeln!(f, "  NOT complete: what follows from {left} states was not searched"),
+            (None, unexpanded_states) => {
+                writeln!(f, "  NOT complete: what follows from {unexpanded_states} states was not searched")
+            }
         }
     }
 }
@@ -118,9 +120,9 @@ impl fmt::Display for Report {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Check {
     /// How many merged pairs were compared, and how many messages were pruned.
-    Passed { pairs: usize, forgotten: usize },
+    Passed { merged_pairs: usize, pruned_messages: usize },
     /// A message of this kind was pruned too early. The search must be repeated without pruning this kind.
-    Keep(MessageKind),
+    DisablePruning(MessageKind),
 }
 
 /// A search in progress.
@@ -134,7 +136,7 @@ pub struct Search {
     root: ClusterState,
     merges: u64,
     /// Kinds of messages that are never pruned.
-    pub kept: BTreeSet<MessageKind>,
+    pub unprunable_kinds: BTreeSet<MessageKind>,
     pruned: Table<()>,
     /// Samples of members that were merged into a known member, each with that member's id.
     merged_samples: Vec<(u32, ExploredMember)>,
@@ -147,7 +149,7 @@ impl Search {
         tables.views.clone_from(&setup.views);
         let mut root = ClusterState::default();
         for (position, member) in members.into_iter().enumerate() {
-            root.members[position] = tables.member(member.hash(), member, setup);
+            root.members[position] = tables.insert_member(member.hash(), member, setup);
         }
         tables.pools.push(Default::default());
         let (seen, edges) = (Table::default(), Vec::new());
@@ -160,7 +162,7 @@ impl Search {
             edges,
             root,
             merges: 0,
-            kept: BTreeSet::new(),
+            unprunable_kinds: BTreeSet::new(),
             pruned: Table::default(),
             merged_samples: Vec::new(),
         })
@@ -179,14 +181,14 @@ impl Search {
         let mut first = 0;
         while !level.is_empty() {
             let mut next = Vec::new();
-            for (number, block) in level.chunks(BLOCK).enumerate() {
-                let found = self.expand(block, first + (number * BLOCK) as u32, &mut next);
+            for (number, block) in level.chunks(STATES_PER_BLOCK).enumerate() {
+                let found = self.expand(block, first + (number * STATES_PER_BLOCK) as u32, &mut next);
                 report.states = self.edges.len() as u64;
-                report.left = (level.len() - number * BLOCK - block.len() + next.len()) as u64;
+                report.unexpanded_states = (level.len() - number * STATES_PER_BLOCK - block.len() + next.len()) as u64;
                 if let Some((edge, finding)) = found {
-                    report.found = Some((self.path(edge), finding));
+                    report.counterexample = Some((self.path(edge), finding));
                 }
-                if report.found.is_some() || report.left > 0 && should_stop(&report) {
+                if report.counterexample.is_some() || report.unexpanded_states > 0 && should_stop(&report) {
                     return self.with_totals(report);
                 }
             }
@@ -200,7 +202,7 @@ impl Search {
     fn with_totals(&mut self, mut report: Report) -> Report {
         report.members = self.tables.members.len() as u64;
         report.messages = self.tables.messages.len() as u64;
-        report.steps = self.tables.steps() as u64;
+        report.steps = self.tables.step_count() as u64;
         report
     }
 
@@ -214,8 +216,8 @@ impl Search {
         let mut pruned: Vec<Key> = self.pruned.keys().copied().collect();
         pruned.sort_unstable();
         Ok(match wrongly_pruned(&self.tables, &pruned, &self.env) {
-            Some(message) => Check::Keep(self.tables.kind(message)),
-            None => Check::Passed { pairs: self.merged_samples.len(), forgotten: pruned.len() },
+            Some(message) => Check::DisablePruning(self.tables.kind(message)),
+            None => Check::Passed { merged_pairs: self.merged_samples.len(), pruned_messages: pruned.len() },
         })
     }
 
@@ -242,7 +244,7 @@ impl Search {
                 self.pruned.extend(part.pruned);
                 for Candidate { key, members, pool, messages, edge } in part.candidates {
                     if self.seen.insert(key, ()).is_none() {
-                        let pool = self.tables.enter_pool(pool, &part.messages[messages]);
+                        let pool = self.tables.intern_pool(pool, &part.messages[messages]);
                         self.edges.push(edge);
                         next.push(ClusterState { members, pool });
                     }
@@ -263,7 +265,7 @@ impl Search {
             let results = in_parallel(self.jobs, steps, 8, compute);
             for (key, results) in steps.iter().zip(results.into_iter().flatten()) {
                 let (merges, merged_samples) = (&mut self.merges, &mut self.merged_samples);
-                self.tables.enter(*key, results, &self.setup, &mut |into, member| {
+                self.tables.insert_step(*key, results, &self.setup, &mut |into, member| {
                     *merges += 1;
                     // Samples are taken throughout the search, not only at its beginning.
                     if merges.is_power_of_two() || *merges % 64 == 0 && merged_samples.len() < MERGED_SAMPLES_MAX {
@@ -281,7 +283,7 @@ impl Search {
         let complete = self.steps(state, missing, pruned, &mut |next| {
             let pool = pool_hash(next.messages);
             let key = self.key(&next.members, pool);
-            if self.summaries(&next.members).any(|summary| summary.out_of_bounds) || self.seen.contains_key(&key) {
+            if self.summaries(&next.members).any(|summary| summary.is_out_of_bounds) || self.seen.contains_key(&key) {
                 return;
             }
             let edge = Edge { from: number, step: next.step };
@@ -323,7 +325,7 @@ impl Search {
             }
             let outcomes = |position: usize| {
                 let (member, code) = choices[position];
-                (member, tables.step(state.members[member], code).expect("just seen"))
+                (member, tables.step(state.members[member], code).expect("missing steps have caused an early return"))
             };
             // Only the first member in `choices` can have several results.
             for variant in 0..outcomes(0).1.len() {
@@ -358,8 +360,11 @@ impl Search {
         };
         for (member, summary) in self.summaries(&state.members).enumerate() {
             let view = summary.next_view.map(EventCode::campaign);
-            let local_events =
-                [view, summary.accepts_write.then_some(EventCode::REQUEST), summary.writes.then_some(EventCode::SYNC)];
+            let local_events = [
+                view,
+                summary.accepts_write.then_some(EventCode::REQUEST),
+                summary.is_writing.then_some(EventCode::SYNC),
+            ];
             local_events.into_iter().flatten().for_each(|code| try_step(&[(member, code)]));
         }
         for message in &pool.messages {
@@ -368,12 +373,12 @@ impl Search {
         }
         let restarts: u8 = self.summaries(&state.members).map(|summary| summary.restarts).sum();
         if restarts < self.setup.crashes {
-            let last = restarts + 1 == self.setup.crashes;
+            let is_last_crash = restarts + 1 == self.setup.crashes;
             for (member, summary) in self.summaries(&state.members).enumerate() {
                 // The other members learn of the new incarnation at once.
-                let restarted = EventCode::restarted(member, summary.restarts + 1, last);
+                let restarted = EventCode::restarted(member, summary.restarts + 1, is_last_crash);
                 let others = (0..member_count).filter(|other| *other != member).map(|other| (other, restarted));
-                try_step(&[(member, EventCode::crash(last))].into_iter().chain(others).collect::<Vec<_>>());
+                try_step(&[(member, EventCode::crash(is_last_crash))].into_iter().chain(others).collect::<Vec<_>>());
             }
         }
         missing.len() == before
@@ -391,8 +396,8 @@ impl Search {
         let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
         // Pending disk writes could change the message's effect. So could a crash, because the member must then relearn
         // what it held only in memory.
-        let is_obsolete = !summary.writes
-            && !self.kept.contains(&tables.kind(message))
+        let is_obsolete = !summary.is_writing
+            && !self.unprunable_kinds.contains(&tables.kind(message))
             && (summary.crash_free || tables.is_obsolete(message, summary.promised));
         if has_no_effect && is_obsolete {
             pruned.insert(key(member, code), ());
@@ -407,7 +412,7 @@ impl Search {
     fn violation_in(&self, members: &[u32; MEMBERS_MAX]) -> Option<Finding> {
         let members = members[..usize::from(self.setup.cluster.nodes)].iter();
         let members: Vec<&ExploredMember> = members.map(|id| &self.tables.members[*id as usize]).collect();
-        oracles::broken(&members, &self.env.quorums)
+        oracles::first_violation(&members, &self.env.quorums)
     }
 
     fn key(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {

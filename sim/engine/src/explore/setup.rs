@@ -104,13 +104,13 @@ impl Setup {
                 journal::format(config.node, disk_of(config.node), &configuration),
             )?;
         }
-        handshake.settle();
+        handshake.deliver_all();
         let mut quorums = Vec::from([configuration.quorums().clone()]);
         let mut replacement = None;
         if let Some(spare) = spares.first() {
             handshake.join(spare, &self.program)?;
-            let requested = replacement.insert(Replacement::by(spare.node, &configuration));
-            let changed = configuration.changed_by(&requested.change).map_err(|error| error.to_string())?;
+            let requested = replacement.insert(Replacement::with_spare(spare.node, &configuration));
+            let changed = configuration.with_change(&requested.change).map_err(|error| error.to_string())?;
             quorums.push(changed.quorums().clone());
         }
         let Handshake { mut members, hellos, .. } = handshake;
@@ -163,7 +163,7 @@ fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
 
 impl Replacement {
     /// Builds the change in which the spare machine `new` replaces the last member.
-    fn by(new: NodeId, configuration: &Configuration) -> Self {
+    fn with_spare(new: NodeId, configuration: &Configuration) -> Self {
         let mut draft = configuration.draft().clone();
         draft.members.pop();
         draft.members.push(new);
@@ -214,15 +214,15 @@ impl Handshake {
         };
         let bootstrap = BootstrapInfo { cluster, disks, genesis };
         let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, bootstrap);
-        self.open(config, program, format.expect("it is the same cluster"))?;
+        self.open(config, program, format.expect("the bootstrap data belongs to this configuration"))?;
         for initial_member in config.configuration.members() {
             self.feed(*initial_member, Input::Link { peer: config.node, up: true });
         }
-        self.settle();
+        self.deliver_all();
         Ok(())
     }
 
-    fn settle(&mut self) {
+    fn deliver_all(&mut self) {
         while let Some((from, (to, message))) = self.in_flight.pop() {
             if let PeerMessage::Hello(hello) = &message
                 && hello.complete

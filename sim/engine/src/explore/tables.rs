@@ -51,12 +51,12 @@ pub struct MemberSummary {
     /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
     /// The member became a candidate in a view outside the bounds.
-    pub out_of_bounds: bool,
+    pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
-    pub writes: bool,
+    pub is_writing: bool,
     /// A client's write would get an index within the bounds.
     pub accepts_write: bool,
-    pub leads: bool,
+    pub is_leader: bool,
     /// No crash will follow.
     pub crash_free: bool,
     pub promised: View,
@@ -116,8 +116,8 @@ impl EventCode {
         self.0 / 2
     }
 
-    pub fn crash(last: bool) -> EventCode {
-        EventCode(Self::CRASH + u32::from(last))
+    pub fn crash(is_last_crash: bool) -> EventCode {
+        EventCode(Self::CRASH + u32::from(is_last_crash))
     }
 
     /// The code of a campaign for the view at this position in [`Setup::views`].
@@ -125,8 +125,8 @@ impl EventCode {
         EventCode(Self::CAMPAIGN + u32::from(view))
     }
 
-    pub fn restarted(peer: usize, restarts: u8, last: bool) -> EventCode {
-        EventCode(Self::RESTARTED + (u32::from(restarts) << 4 | (peer as u32) << 1 | u32::from(last)))
+    pub fn restarted(peer: usize, restarts: u8, is_last_crash: bool) -> EventCode {
+        EventCode(Self::RESTARTED + (u32::from(restarts) << 4 | (peer as u32) << 1 | u32::from(is_last_crash)))
     }
 }
 
@@ -155,9 +155,9 @@ pub struct Tables {
 }
 
 /// The result of a step before it is entered into the tables.
-pub struct Computed {
+pub struct ComputedOutcome {
     pub member: ExploredMember,
-    pub canonical_form: u64,
+    pub canonical_hash: u64,
     pub sent: Vec<(u64, Message)>,
 }
 
@@ -177,14 +177,14 @@ impl Tables {
         match code {
             EventCode::REQUEST => Event::Request,
             EventCode::SYNC => Event::Sync,
-            EventCode(code) if code >= EventCode::CRASH => Event::Crash { last: code > EventCode::CRASH },
+            EventCode(code) if code >= EventCode::CRASH => Event::Crash { is_last_crash: code > EventCode::CRASH },
             EventCode(code) if code >= EventCode::CAMPAIGN => {
                 Event::Campaign { view: self.views[(code - EventCode::CAMPAIGN) as usize] }
             }
             EventCode(code) if code >= EventCode::RESTARTED => {
                 let code = code - EventCode::RESTARTED;
                 let incarnation = Incarnation(u64::from(code >> 4) + 1);
-                Event::Restarted { peer: NodeId((code >> 1 & 7) as u8), incarnation, last: code & 1 == 1 }
+                Event::Restarted { peer: NodeId((code >> 1 & 7) as u8), incarnation, is_last_crash: code & 1 == 1 }
             }
             EventCode(code) => {
                 let Message { from, message, .. } = self.messages[(code / 2) as usize].clone();
@@ -194,48 +194,49 @@ impl Tables {
     }
 
     /// Computes a step. Panics in the node become findings.
-    pub fn compute(&self, key: Key, env: &Environment) -> Vec<Computed> {
+    pub fn compute(&self, key: Key, env: &Environment) -> Vec<ComputedOutcome> {
         self.results(&self.members[(key >> 32) as usize], EventCode(key as u32), env)
     }
 
     /// The possible results of an event at a member.
-    pub fn results(&self, member: &ExploredMember, code: EventCode, env: &Environment) -> Vec<Computed> {
+    pub fn results(&self, member: &ExploredMember, code: EventCode, env: &Environment) -> Vec<ComputedOutcome> {
         let results = member.successors(&self.event(code), env);
         let computed = |(next, sent): (ExploredMember, Vec<(NodeId, PeerMessage)>)| {
             let from = next.id();
             let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normalized());
             let sent = sent.filter(Message::is_explored);
             let sent = sent.map(|message| (xxh3_64(format!("{message:?}").as_bytes()), message));
-            Computed { canonical_form: next.hash(), sent: sent.collect(), member: next }
+            ComputedOutcome { canonical_hash: next.hash(), sent: sent.collect(), member: next }
         };
         results.into_iter().map(computed).collect()
     }
 
     /// Stores the results of a step. If a resulting member equals a known one, calls `on_merge` with the known member's
     /// id and the resulting member.
-    pub fn enter(
+    pub fn insert_step(
         &mut self,
         key: Key,
-        results: Vec<Computed>,
+        results: Vec<ComputedOutcome>,
         setup: &Setup,
         on_merge: &mut dyn FnMut(u32, ExploredMember),
     ) {
         let before = self.members[(key >> 32) as usize].record.clone();
         let first = self.outcomes.len() as u32;
-        for Computed { member, canonical_form, sent } in results {
+        for ComputedOutcome { member, canonical_hash, sent } in results {
             let needs_check = member.finding.is_some()
                 || member.record.accepted.len() > before.accepted.len()
                 || member.record.committed.len() > before.committed.len()
                 || member.record.executed.len() > before.executed.len();
-            let mut sent: Vec<u32> = sent.into_iter().map(|(hash, message)| self.message(hash, message)).collect();
+            let mut sent: Vec<u32> =
+                sent.into_iter().map(|(hash, message)| self.intern_message(hash, message)).collect();
             sent.sort_unstable();
             sent.dedup();
-            let next = match self.member_ids.get(&canonical_form) {
+            let next = match self.member_ids.get(&canonical_hash) {
                 Some(known) => {
                     on_merge(*known, member);
                     *known
                 }
-                None => self.member(canonical_form, member, setup),
+                None => self.insert_member(canonical_hash, member, setup),
             };
             self.outcomes.push(StepOutcome { next, sent: sent.into(), needs_check });
         }
@@ -243,30 +244,32 @@ impl Tables {
     }
 
     /// Adds a new member to the tables and returns its id.
-    pub fn member(&mut self, canonical_form: u64, member: ExploredMember, setup: &Setup) -> u32 {
+    pub fn insert_member(&mut self, canonical_hash: u64, member: ExploredMember, setup: &Setup) -> u32 {
         let id = self.members.len() as u32;
         let promised = member.promised();
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
         // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
-        let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_within() == 1;
+        let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_in_epoch() == 1;
         self.summaries.push(MemberSummary {
             restarts: (member.incarnation().0 - 1) as u8,
             next_view: self.views.iter().position(is_next).map(|position| position as u8),
-            out_of_bounds: member.candidate_view > View::ZERO
+            is_out_of_bounds: member.candidate_view > View::ZERO
                 && !is_automatic
                 && !self.views.contains(&member.candidate_view),
-            writes: member.is_writing(),
-            accepts_write: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
-            leads: member.leads,
+            is_writing: member.is_writing(),
+            accepts_write: member.accepts_requests
+                && !member.has_queued_write()
+                && member.last_index().0 < u64::from(setup.indexes),
+            is_leader: member.is_leader,
             crash_free: member.is_crash_free(),
             promised,
         });
         self.members.push(member);
-        self.member_ids.insert(canonical_form, id);
+        self.member_ids.insert(canonical_hash, id);
         id
     }
 
-    fn message(&mut self, hash: u64, message: Message) -> u32 {
+    fn intern_message(&mut self, hash: u64, message: Message) -> u32 {
         let (messages, headers) = (&mut self.messages, &mut self.headers);
         *self.message_ids.entry(hash).or_insert_with(|| {
             let Subject { kind, view, .. } = Subject::of(&message.message);
@@ -277,7 +280,7 @@ impl Tables {
     }
 
     /// Adds the pool with these messages, which must be in ascending order, and returns its id.
-    pub fn enter_pool(&mut self, hash: u64, messages: &[u32]) -> u32 {
+    pub fn intern_pool(&mut self, hash: u64, messages: &[u32]) -> u32 {
         let pools = &mut self.pools;
         *self.pool_ids.entry(hash).or_insert_with(|| {
             pools.push(Pool { messages: messages.into() });
@@ -301,7 +304,7 @@ impl Tables {
     }
 
     /// The number of steps computed.
-    pub fn steps(&self) -> usize {
+    pub fn step_count(&self) -> usize {
         self.steps.len()
     }
 
@@ -311,7 +314,7 @@ impl Tables {
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
         let is_higher = header.view.is_some_and(|view| view > summary.promised);
-        EventCode::receive(message, summary.leads && header.kind == MessageKind::Prepare && is_higher)
+        EventCode::receive(message, summary.is_leader && header.kind == MessageKind::Prepare && is_higher)
     }
 
     pub fn kind(&self, message: u32) -> MessageKind {

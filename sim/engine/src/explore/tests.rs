@@ -2,10 +2,10 @@
 
 use super::{
     Explored, Limits, Program, Setup, Trail, Verdict,
-    canonical::DROPPED,
+    canonical::IGNORED_FIELDS,
     explore,
     member::{Event, Finding},
-    oracles::broken,
+    oracles::first_violation,
     search::{Report, Search},
     setup::InitialCluster,
 };
@@ -19,7 +19,7 @@ fn setup(views: u64, crashes: u8) -> Setup {
 
 fn run_search(setup: &Setup, jobs: usize) -> Report {
     let Explored { report, verdict } = explore(setup, Limits { states: u64::MAX, time: None, jobs }).unwrap();
-    assert!(matches!(verdict, Verdict::Holds { pairs: 1.., forgotten: 1.., .. }));
+    assert!(matches!(verdict, Verdict::Holds { merged_pairs: 1.., pruned_messages: 1.., .. }));
     report
 }
 
@@ -27,7 +27,7 @@ fn run_search(setup: &Setup, jobs: usize) -> Report {
 fn search_result_is_independent_of_thread_count() {
     let setup = setup(1, 1);
     let report = run_search(&setup, 1);
-    assert_eq!((report.left, &report.found), (0, &None));
+    assert_eq!((report.unexpanded_states, &report.counterexample), (0, &None));
     assert!(report.states > 100, "{report}");
     assert_eq!(report, run_search(&setup, 3));
 }
@@ -36,7 +36,7 @@ fn search_result_is_independent_of_thread_count() {
 fn membership_change_search_reaches_new_voters() {
     let cluster = Cluster { nodes: 4, spares: 1, window: 1, ..Cluster::default() };
     let mut search = Search::new(&Setup { cluster, indexes: 2, ..setup(1, 0) }, 1).unwrap();
-    assert_eq!(search.run(&|report| report.states > 50_000).found, None);
+    assert_eq!(search.run(&|report| report.states > 50_000).counterexample, None);
     let records = |id| search.tables.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
     let accepts_index_2 = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
     assert_eq!([0, 1, 2, 3].map(accepts_index_2), [true, true, false, true]);
@@ -55,7 +55,7 @@ fn oracles_check_all_past_acceptances() {
             members[*member].record.accepted.insert((Index(1), view(*round), Digest(*digest)));
         }
         members[0].record.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
-        broken(&members.iter().collect::<Vec<_>>(), &env.quorums)
+        first_violation(&members.iter().collect::<Vec<_>>(), &env.quorums)
     };
     assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);
     assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (1, 2, 8), (2, 2, 8)], &[]).unwrap().0, Oracle::Agreement);
@@ -85,7 +85,7 @@ fn dropped_fields_exist_in_node() {
     let leader =
         &members[0].successors_unguarded(&Event::Campaign { view: View { round: 1, node: NodeId(0) } }, &env)[0].0;
     let text = leader.text();
-    for (name, _) in DROPPED {
+    for (name, _) in IGNORED_FIELDS {
         assert!(text.contains(&format!(" {name}: ")), "no field of a node is called {name} any more");
     }
 }

@@ -112,18 +112,20 @@ impl FromStr for Trail {
                     settings.push('\n');
                     Ok(())
                 }
-                "crashes" => rest.parse().map(|crashes| trail.crashes = crashes).map_err(|_| "how many?".to_string()),
+                "crashes" => {
+                    rest.parse().map(|crashes| trail.crashes = crashes).map_err(|_| "expected a number".to_string())
+                }
                 _ => parse_step(name, rest).map(|step| trail.steps.push(step)),
             };
             parsed.map_err(|error| format!("line {}: {error}", number + 1))?;
         }
-        trail.scenario = parsed(&settings)?;
+        trail.scenario = parse_scenario_lines(&settings)?;
         Ok(trail)
     }
 }
 
 /// Parses lines of a scenario.
-pub fn parsed(lines: &str) -> Result<Scenario, String> {
+pub fn parse_scenario_lines(lines: &str) -> Result<Scenario, String> {
     format!("ios-scenario 1\n{lines}\n").parse().map_err(|error: crate::scenario::ParseError| error.message)
 }
 
@@ -134,7 +136,7 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
     };
     match name {
         "stand" => match parse::view(rest)? {
-            view if view.round_within() == 0 => Err("rounds are numbers from 1".into()),
+            view if view.round_in_epoch() == 0 => Err("rounds are numbers from 1".into()),
             view => Ok(Step::Campaign(view)),
         },
         "write" => node(rest).map(Step::Write),
@@ -146,7 +148,7 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
         }
         "deliver" => {
             let (selector, late) = rest.strip_suffix(" late").map_or((rest, false), |selector| (selector, true));
-            match parsed(&format!("set drop {selector}"))?.overrides.pop() {
+            match parse_scenario_lines(&format!("set drop {selector}"))?.overrides.pop() {
                 Some(Override::Message {
                     from: Some(Endpoint::Node(from)),
                     to: Some(Endpoint::Node(to)),

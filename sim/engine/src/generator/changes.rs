@@ -21,13 +21,13 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         crash_on_new_epoch(draw, scenario);
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let mut time = draw.time(run / 20, run * 8 / 10);
+    let mut time = draw.uniform_nanos(run / 20, run * 8 / 10);
     for _ in 0..draw.range(1, 3) {
         let settings = settings(draw, scenario);
         let action = Change { node: target(draw, scenario), settings }.into();
         let condition = if draw.one_in(3) { after_election(draw) } else { Condition::At(Time(time)) };
         scenario.plan.push(Line { condition, action });
-        time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
+        time = (time + draw.log_uniform_nanos(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
     if !has_late_epoch_end {
         retried_change(draw, scenario);
@@ -41,8 +41,9 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     // In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any
     // epoch.
     let window = scenario.cluster.window;
-    let configurations = scenario.configurations().expect("every change fits");
-    scenario.cluster.window = configurations.iter().map(Configuration::window).min().expect("at least the first one");
+    let configurations = scenario.configurations().expect("every planned change is valid");
+    scenario.cluster.window =
+        configurations.iter().map(Configuration::window).min().expect("epoch 0 has a configuration");
     extend_timeouts(scenario, false);
     scenario.cluster.window = window;
 }
@@ -51,9 +52,9 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
 /// cluster reaches epoch 1 or 2.
 fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let condition = Condition::At(Time(draw.time(run / 20, run / 3)));
+    let condition = Condition::At(Time(draw.uniform_nanos(run / 20, run / 3)));
     let until = Epoch(if draw.one_in(4) { 2 } else { 1 });
-    let retry = Retry { until, every: Span(draw.log_time(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
+    let retry = Retry { until, every: Span(draw.log_uniform_nanos(timeout / 16, timeout / 2)).max(Retry::EVERY_MIN) };
     let action = Reconfigure { retry, settings: settings(draw, scenario) }.into();
     scenario.plan.push(Line { condition, action });
 }
@@ -69,7 +70,7 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
     let spares = all.difference(scenario.cluster.initial_members().into_iter().collect());
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
-    let mut time = draw.time(run / 20, run / 3);
+    let mut time = draw.uniform_nanos(run / 20, run / 3);
     for _ in 0..draw.range(1, 3) {
         let picked = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
         let nodes = match draw.range(0, 3) {
@@ -78,28 +79,32 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
             2 => all.without(picked),
             _ => all.iter().filter(|_| draw.coin()).collect::<NodeSet>().with(picked),
         };
-        let flap = Some(Flap { times: draw.range(10, 40) as u32, gap: Span(draw.log_time(timeout / 16, timeout / 2)) });
-        let action = Members { nodes, lasting: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
+        let flap = Some(Flap {
+            times: draw.range(10, 40) as u32,
+            gap: Span(draw.log_uniform_nanos(timeout / 16, timeout / 2)),
+        });
+        let action = Members { nodes, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
         scenario.plan.push(Line { condition: Condition::At(Time(time)), action });
-        time = (time + draw.log_time(timeout / 2, timeout * 8)).min(run * 9 / 10);
+        time = (time + draw.log_uniform_nanos(timeout / 2, timeout * 8)).min(run * 9 / 10);
     }
 }
 
 /// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk is a voter.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.core();
+    let core = scenario.stable_members();
     // An old copy of a disk cannot be restored onto its replacement.
     let is_copied =
         |line: &Line, node| matches!(&line.action, Action::CopyDisk(copy) if explicit_node(copy.node) == Some(node));
     let is_exempt = |node: &NodeId| core.contains(node) || scenario.plan.iter().any(|line| is_copied(line, *node));
-    let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !is_exempt(node)).collect();
-    if outsiders.is_empty() {
+    let non_stable_members: Vec<NodeId> =
+        scenario.cluster.members().into_iter().filter(|node| !is_exempt(node)).collect();
+    if non_stable_members.is_empty() {
         return;
     }
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
-    let (node, at) = (*draw.pick(&outsiders), draw.time(run / 20, run / 2));
+    let (node, at) = (*draw.pick(&non_stable_members), draw.uniform_nanos(run / 20, run / 2));
     let flap = Some(Flap { times: 20, gap: timeout });
-    let action = Replace { node, lasting: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
+    let action = Replace { node, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     if draw.one_in(3) {
         replies_to_old_disk(draw, scenario, node, at);
@@ -112,24 +117,24 @@ fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, l
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
-    let effect = Delivery::Duplicate(Span(lost_at + draw.log_time(timeout.0, timeout.0 * 8)));
+    let effect = Delivery::Duplicate(Span(lost_at + draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
     let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
     let sides = Sides { groups: vec![vec![Endpoint::Node(node)], others.collect()], oneway: true };
     for nth in 1..=3 {
         let condition = when(NodeSelector::Node(node), EventKind::Enters, nth, Span::ZERO);
-        let lasting = Some(timeout.times(3)).into();
-        plan.push(Line { condition, action: Partition { sides: sides.clone(), lasting }.into() });
+        let fault_duration = Some(timeout.times(3)).into();
+        plan.push(Line { condition, action: Partition { sides: sides.clone(), fault_duration }.into() });
     }
 }
 
 /// A member crashes when it enters an epoch, or soon after. Sometimes all members crash with it.
 fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 3) {
-        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_time(10_000, Span::millis(4).0)) };
+        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_uniform_nanos(10_000, Span::millis(4).0)) };
         let condition = when(NodeSelector::Any, EventKind::Enters, draw.range(1, 5) as u32, delay);
-        let restart_after = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
+        let restart_after = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
         let power = Power(!draw.one_in(3));
         let action = match draw.one_in(3) {
             true => CrashAll { power, restart_after }.into(),
@@ -143,7 +148,7 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
 /// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this scenario. If they do,
-/// the caller should leave it to the change planned here to start epoch 1.
+/// the caller should let the change planned here start epoch 1.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
@@ -161,8 +166,8 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], level: None };
     let lagging = *draw.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
-    let after = Span(draw.time(timeout / 4, timeout * 3 / 4));
-    let effect = Delivery::Delay(Span(draw.log_time(timeout / 4, timeout / 2)));
+    let after = Span(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
+    let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 4, timeout / 2)));
     let by_snapshot = draw.coin();
     if by_snapshot {
         (cluster.options.snapshot_interval, cluster.options.snapshot_block) = (draw.range(1, 4), 4096);
@@ -196,19 +201,19 @@ fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Span) -> Condition
 
 /// The member that is asked for a change: usually the leader, because other members refuse it.
 fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
-    if draw.one_in(3) { draw.node(scenario.cluster.nodes) } else { Target::Leader }
+    if draw.one_in(3) { draw.fault_target(scenario.cluster.nodes) } else { Target::Leader }
 }
 
 /// A condition that fires soon after a leader has taken over.
 fn after_election(draw: &mut Draw) -> Condition {
-    let delay = Span(draw.log_time(10_000, Span::millis(20).0));
+    let delay = Span(draw.log_uniform_nanos(10_000, Span::millis(20).0));
     when(NodeSelector::Any, EventKind::OpensWindow, draw.range(1, 4) as u32, delay)
 }
 
 fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
     let widest = if cluster.index_exclusivity { 32 } else { 64 };
-    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log(1, widest) });
+    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, widest) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let quorum = draw.coin().then(|| quorum(draw, cluster.nodes)).filter(|quorum| is_viable(scenario, quorum));
     let level = draw.one_in(4).then_some(iosdb_core::NEWEST_LEVEL);
@@ -222,7 +227,7 @@ fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario)
     let may_trim_history = !workload.needs_whole_history();
     match draw.range(0, 3) {
         0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
-        1 => may_trim_history.then(|| Setting::HistoryBytes(draw.log(1, cluster.history_bytes.min(20_000)))),
+        1 => may_trim_history.then(|| Setting::HistoryBytes(draw.log_uniform(1, cluster.history_bytes.min(20_000)))),
         2 => (cluster.window <= 32).then_some(Setting::IndexExclusivity(!cluster.index_exclusivity)),
         _ => Some(Setting::ImplicitCommit(!cluster.implicit_commit)),
     }
@@ -243,8 +248,8 @@ fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };
-    let configuration = Configuration::new(draft).expect("the sizes fit");
-    let core: NodeSet = scenario.core().into_iter().collect();
+    let configuration = Configuration::new(draft).expect("the quorum system is valid for these members");
+    let core: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();
     let loses_data = |line: &Line| match &line.action {
         Action::Lie(lie) => explicit_node(lie.node),

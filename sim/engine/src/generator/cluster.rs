@@ -1,6 +1,6 @@
 //! Generates the cluster of a seed: its configuration, the workload, and the properties of links, disks and clocks.
 
-use super::draw::{Draw, two_digits};
+use super::draw::{Draw, round_to_two_digits};
 use crate::scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload};
 use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min};
 
@@ -20,27 +20,27 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         11 => grid(draw, cluster.nodes),
         _ => explicit(draw, cluster.nodes),
     };
-    cluster.window = if draw.one_in(4) { 1 } else { draw.log(1, 64) };
+    cluster.window = if draw.one_in(4) { 1 } else { draw.log_uniform(1, 64) };
     cluster.index_exclusivity = draw.one_in(3);
     cluster.implicit_commit = draw.one_in(3);
-    cluster.clients = draw.log(1, 6) as u8;
+    cluster.clients = draw.log_uniform(1, 6) as u8;
     cluster.known_members = if draw.one_in(4) { 1 } else { cluster.known_members };
     if draw.one_in(3) {
-        cluster.session_ttl = Span(draw.log_time(Span::millis(200).0, Span::secs(5).0));
+        cluster.session_ttl = Span(draw.log_uniform_nanos(Span::millis(200).0, Span::secs(5).0));
     }
     if substream.coin() {
-        cluster.history_bytes = substream.log(200, 20_000);
+        cluster.history_bytes = substream.log_uniform(200, 20_000);
     }
-    cluster.client_retry = Span(draw.log_time(Span::millis(40).0, Span::millis(500).0));
-    let deadline = draw.log_time(Span::millis(200).0, Span::secs(8).0);
+    cluster.client_retry = Span(draw.log_uniform_nanos(Span::millis(40).0, Span::millis(500).0));
+    let deadline = draw.log_uniform_nanos(Span::millis(200).0, Span::secs(8).0);
     cluster.client_deadline = Span(deadline.max(cluster.client_retry.0));
 
     let options = &mut cluster.options;
-    options.heartbeat = Span(draw.log_time(Span::millis(10).0, Span::millis(60).0));
+    options.heartbeat = Span(draw.log_uniform_nanos(Span::millis(10).0, Span::millis(60).0));
     options.election_timeout = options.heartbeat.times(draw.range(4, 12));
-    options.max_batch = if draw.one_in(3) { 1 } else { draw.log(1, 64) as usize };
-    options.max_batch_bytes = if draw.one_in(4) { draw.log(1, 256) as usize } else { options.max_batch_bytes };
-    options.batch_interval = if draw.one_in(3) { Span(draw.log_time(100_000, 5_000_000)) } else { Span::ZERO };
+    options.max_batch = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 64) as usize };
+    options.max_batch_bytes = if draw.one_in(4) { draw.log_uniform(1, 256) as usize } else { options.max_batch_bytes };
+    options.batch_interval = if draw.one_in(3) { Span(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Span::ZERO };
     options.explicit_commit = draw.coin();
     options.thrifty = match draw.one_in(3) {
         true => Thrifty::On,
@@ -54,24 +54,25 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         _ => Delegate::Forwarder,
     };
     options.participant_read = draw.coin();
-    options.queue_max = if draw.one_in(5) { draw.log(1, 16) as usize } else { options.queue_max };
-    options.reads_max = if draw.one_in(5) { draw.log(1, 16) as usize } else { options.reads_max };
-    options.snapshot_interval = if draw.one_in(4) { 0 } else { draw.log(1, 64) };
-    options.length = if draw.one_in(3) { draw.log(32, 512) } else { options.length };
+    options.queue_max = if draw.one_in(5) { draw.log_uniform(1, 16) as usize } else { options.queue_max };
+    options.reads_max = if draw.one_in(5) { draw.log_uniform(1, 16) as usize } else { options.reads_max };
+    options.snapshot_interval = if draw.one_in(4) { 0 } else { draw.log_uniform(1, 64) };
+    options.length = if draw.one_in(3) { draw.log_uniform(32, 512) } else { options.length };
     options.snapshot_growth =
-        if substream.one_in(4) { substream.log(1 << 8, 1 << 13) } else { options.snapshot_growth };
-    options.length_bytes = if substream.one_in(4) { substream.log(1 << 10, 1 << 14) } else { options.length_bytes };
-    options.snapshot_block = draw.log(64, 1024) as u32;
+        if substream.one_in(4) { substream.log_uniform(1 << 8, 1 << 13) } else { options.snapshot_growth };
+    options.length_bytes =
+        if substream.one_in(4) { substream.log_uniform(1 << 10, 1 << 14) } else { options.length_bytes };
+    options.snapshot_block = draw.log_uniform(64, 1024) as u32;
     if options.length < 64 {
         // With so short a log, a snapshot transfer of many blocks would be outdated before it ends, and would restart
         // for ever.
         options.snapshot_block = options.snapshot_block.max(512);
     }
     let journal = &mut options.journal;
-    journal.segment_records = draw.log(16, 128) as u32;
-    journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log(1 << 12, 1 << 16);
+    journal.segment_records = draw.log_uniform(16, 128) as u32;
+    journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log_uniform(1 << 12, 1 << 16);
     journal.seal = if draw.one_in(3) { Seal::Eager } else { Seal::Lazy };
-    journal.seal_idle = Span(draw.log_time(Span::millis(1).0, Span::millis(20).0));
+    journal.seal_idle = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(20).0));
     cluster
 }
 
@@ -121,13 +122,13 @@ fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 /// Draws the workload. In three of four seeds, clients spread their operations over the run. In the others, they send
 /// operations as fast as they can.
 pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workload {
-    let ops = draw.log(16, 300);
-    let in_flight = if draw.one_in(3) { 1 } else { draw.log(1, 16) };
+    let ops = draw.log_uniform(16, 300);
+    let in_flight = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
     let think = if draw.one_in(4) { Span::millis(1).0 } else { (pace * 3 / 2).max(1) };
     Workload {
         ops: ops as u32,
-        keys: draw.log(1, 16) as u32,
+        keys: draw.log_uniform(1, 16) as u32,
         reads: Percent(*draw.pick(&[0, 10, 30, 50, 90])),
         participant: Percent(match cluster.options.participant_read {
             true => *draw.pick(&[10, 50, 100]),
@@ -139,8 +140,8 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         deletes: Percent(*draw.pick(&[0, 5, 20])),
         cas: Percent(*draw.pick(&[0, 10, 40])),
         multi: Percent(*draw.pick(&[0, 5, 30])),
-        value: draw.log(1, 200) as u32,
-        think: (Span::ZERO, Span(two_digits(think))),
+        value: draw.log_uniform(1, 200) as u32,
+        think: (Span::ZERO, Span(round_to_two_digits(think))),
         in_flight: in_flight as u8,
         ..Workload::default()
     }
@@ -149,26 +150,26 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
 /// Draws the properties of links. Delays stay well below the election timeout: a cluster that cannot elect a leader
 /// tests little.
 pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
-    let low = draw.log_time(50_000, (timeout.0 / 40).max(100_000));
+    let low = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Span(low), Span(low * draw.range(1, 4))), ..Links::default() };
     if faults {
         for rate in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
-            *rate = if draw.coin() { draw.log(1_000, 200_000) as u32 } else { 0 };
+            *rate = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
         }
-        let late = draw.log_time(timeout.0, timeout.0 * 8);
+        let late = draw.log_uniform_nanos(timeout.0, timeout.0 * 8);
         links.late_by = (Span(late / 2), Span(late));
     }
     links
 }
 
 pub(super) fn disk(draw: &mut Draw, timeout: Span, faults: bool) -> Disk {
-    let low = draw.log_time(20_000, timeout.0 / 80);
+    let low = draw.log_uniform_nanos(20_000, timeout.0 / 80);
     let mut disk = Disk { latency: (Span(low), Span(low * draw.range(1, 4))), ..Disk::default() };
     disk.lost = *draw.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]);
     disk.torn = *draw.pick(&[0, 200_000, 500_000, 1_000_000]);
     if faults {
-        disk.slow = draw.log(1_000, 100_000) as u32;
-        disk.slow_by = (Span(timeout.0 / 20), Span(draw.log_time(timeout.0 / 10, timeout.0 * 2)));
+        disk.slow = draw.log_uniform(1_000, 100_000) as u32;
+        disk.slow_by = (Span(timeout.0 / 20), Span(draw.log_uniform_nanos(timeout.0 / 10, timeout.0 * 2)));
     }
     disk
 }
@@ -179,7 +180,7 @@ pub(super) fn clocks(draw: &mut Draw, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {
         if draw.coin() {
-            let ppm = draw.log(10, 500) as i32;
+            let ppm = draw.log_uniform(10, 500) as i32;
             clocks.push((NodeId(node), if draw.coin() { ppm } else { -ppm }));
         }
     }

@@ -53,7 +53,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut delay_messages = |kind: MessageKind, view: Option<View>| {
-        let effect = Delivery::Delay(Span(draw.log_time(timeout / 2, timeout * TAIL_TIMEOUTS)));
+        let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -76,8 +76,8 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
         before: false,
         delay: Span::micros(1),
     };
-    let lasting = Some(Span(draw.log_time(timeout * 3 / 2, timeout * 4))).into();
-    let action: Action = Isolate { node: Target::It, lasting }.into();
+    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 3 / 2, timeout * 4))).into();
+    let action: Action = Isolate { node: Target::It, fault_duration }.into();
     scenario.plan.push(Line { condition: Condition::Event(trigger), action });
 }
 

@@ -7,7 +7,8 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-pub(crate) fn two_digits(number: u64) -> u64 {
+/// Rounds a positive number down to two significant digits.
+pub(crate) fn round_to_two_digits(number: u64) -> u64 {
     let unit = 10_u64.pow(number.ilog10().saturating_sub(1));
     number / unit * unit
 }
@@ -16,16 +17,16 @@ pub(crate) fn two_digits(number: u64) -> u64 {
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum Substream {
-    /// Whether a non-stable member loses its disk.
-    Outsider = 1,
+    /// Whether a non-stable member loses its disk, and whether a rare fault is added.
+    NonStableMember = 1,
     /// Whether a coverage-guided search produces the plan, and how.
     Guidance,
     /// Whether a disk lies about syncs, and when the power loss follows.
-    Lie,
+    LyingDisk,
     /// Whether an old copy of a disk is restored, and how old it is.
-    Copy,
+    OldDiskCopy,
     /// Whether a whole log file is corrupted.
-    Segment,
+    CorruptSegment,
     /// Which settings get a boundary value.
     Limits,
     /// The number of watches.
@@ -35,17 +36,17 @@ pub(crate) enum Substream {
     /// Whether leadership is transferred under faults.
     Handovers,
     /// Whether several leaders are interrupted at one index.
-    Contest,
+    ContestedIndex,
     /// Whether faults are kept away from the stable members.
-    Spared,
+    SparedStableMembers,
     /// Whether the configuration changes, and how.
     Changes,
     /// Whether the log is bounded by its size in bytes, and how tightly.
-    Bytes = 16,
+    ByteLimits = 16,
     /// The number of bank clients.
     Bank,
     /// Whether the cluster begins with the state of a backup.
-    Restored,
+    RestoredBackup,
     /// Whether the run includes a rolling upgrade.
     Upgrades,
     /// Whether resources are limited, and how.
@@ -88,7 +89,7 @@ impl Draw {
 
     /// A log-uniform number from `low` to `high`: every power-of-two interval is equally likely. `low` must be
     /// positive.
-    pub(crate) fn log(&mut self, low: u64, high: u64) -> u64 {
+    pub(crate) fn log_uniform(&mut self, low: u64, high: u64) -> u64 {
         if low >= high {
             return low;
         }
@@ -96,13 +97,13 @@ impl Draw {
         self.range(from, high.min(from.saturating_mul(2)))
     }
 
-    /// Like `log`, rounded to two significant digits for readability.
-    pub(crate) fn log_time(&mut self, low: u64, high: u64) -> u64 {
-        two_digits(self.log(low, high)).max(low)
+    /// A time drawn like `log_uniform`, rounded to two significant digits for readability.
+    pub(crate) fn log_uniform_nanos(&mut self, low: u64, high: u64) -> u64 {
+        round_to_two_digits(self.log_uniform(low, high)).max(low)
     }
 
-    /// Like `range`, rounded to tenths of a millisecond.
-    pub(crate) fn time(&mut self, low: u64, high: u64) -> u64 {
+    /// A time drawn like `range`, rounded to tenths of a millisecond.
+    pub(crate) fn uniform_nanos(&mut self, low: u64, high: u64) -> u64 {
         self.range(low.div_ceil(100_000), high / 100_000) * 100_000
     }
 
@@ -111,7 +112,7 @@ impl Draw {
     }
 
     /// The target of a fault; often the leader, because a fault there has the largest effect.
-    pub(crate) fn node(&mut self, nodes: u8) -> Target {
+    pub(crate) fn fault_target(&mut self, nodes: u8) -> Target {
         if self.one_in(3) { Target::Leader } else { Target::Node(NodeId(self.range(0, u64::from(nodes) - 1) as u8)) }
     }
 }

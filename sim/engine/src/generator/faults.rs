@@ -3,7 +3,7 @@
 
 use super::{
     FaultKinds,
-    draw::{Draw, two_digits},
+    draw::{Draw, round_to_two_digits},
     links::order,
     single_faults::single_faults,
 };
@@ -23,18 +23,18 @@ use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 /// Enables a leader lease whose clock error bound is just large enough for the scenario's clocks. Their drift is often
 /// far worse than that of real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
-    let worst_ppm = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
+    let worst_ppm = if draw.coin() { draw.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
         let nodes = (0..scenario.cluster.nodes).map(NodeId);
         scenario.clocks = nodes.map(|node| (node, *draw.pick(&[-worst_ppm, worst_ppm, worst_ppm / 2]))).collect();
     }
     let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
-    let mut duration = draw.log_time(heartbeat.0 * 2, election_timeout.0 * 2);
+    let mut duration = draw.log_uniform_nanos(heartbeat.0 * 2, election_timeout.0 * 2);
     if draw.coin() && scenario.cluster.nodes > 1 {
         lease_attack(draw, scenario, worst_ppm);
         // A lease matters most if it ends just at the election timeout of the other members.
         if draw.coin() {
-            duration = two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
+            duration = round_to_two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
     }
     let planned_skews = scenario.plan.iter().filter_map(|line| match &line.action {
@@ -71,24 +71,30 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
             sides[0].push(Endpoint::Client(0));
             sides[1].extend((1..cluster.clients).map(Endpoint::Client));
         }
-        let (at, duration) = (draw.log_time(timeout / 8, timeout * 2), Some(Span(draw.log_time(timeout, timeout * 4))));
+        let (at, duration) = (
+            draw.log_uniform_nanos(timeout / 8, timeout * 2),
+            Some(Span(draw.log_uniform_nanos(timeout, timeout * 4))),
+        );
         if draw.coin() {
             let successor = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
-            act(at - at / 2, Partition { sides: Sides { groups, oneway: false }, lasting: duration.into() }.into());
+            act(
+                at - at / 2,
+                Partition { sides: Sides { groups, oneway: false }, fault_duration: duration.into() }.into(),
+            );
             let power = draw.coin();
             for other in others {
-                let duration = Some(Span(draw.log_time(50_000, 2_000_000)));
+                let duration = Some(Span(draw.log_uniform_nanos(50_000, 2_000_000)));
                 act(at, Crash { node: Target::Node(other), power: Power(power), restart_after: duration }.into());
             }
         }
         let sides = Sides { groups: sides.into(), oneway: draw.one_in(4) };
-        act(at, Partition { sides, lasting: duration.into() }.into());
+        act(at, Partition { sides, fault_duration: duration.into() }.into());
     }
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));
     workload.ops = 400;
     let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 400;
-    workload.think = (Span::ZERO, Span(two_digits(pace.max(10))));
+    workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(10))));
 }
 
 /// Chooses the stable members, whose faults end for the liveness phase: either all members, or a minimal set that
@@ -99,7 +105,7 @@ pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     if draw.coin() {
         return Liveness::Core { nodes: Vec::new(), within };
     }
-    let configuration = cluster.configuration().expect("the generator makes legal clusters");
+    let configuration = cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     for _ in 0..cluster.nodes {
         let candidate = draw.range(0, core.len() as u64 - 1) as usize;
@@ -125,12 +131,17 @@ impl RandomFaults<'_> {
         self.lines.push((at, fault.into()));
     }
 
-    /// If `wanted` is set, adds between one and `count_max` faults. `fault` creates each from a random duration.
-    pub fn some(&mut self, wanted: bool, count_max: u64, mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action) {
+    /// If `is_enabled` is set, adds between one and `count_max` faults. `fault` creates each from a random duration.
+    pub fn add_several(
+        &mut self,
+        is_enabled: bool,
+        count_max: u64,
+        mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action,
+    ) {
         let run = self.scenario.run.0;
-        for _ in 0..if wanted { self.draw.range(1, count_max) } else { 0 } {
-            let at = Time(self.draw.time(0, run * 9 / 10));
-            let duration = Span(self.draw.log_time(Span::millis(2).0, run / 2));
+        for _ in 0..if is_enabled { self.draw.range(1, count_max) } else { 0 } {
+            let at = Time(self.draw.uniform_nanos(0, run * 9 / 10));
+            let duration = Span(self.draw.log_uniform_nanos(Span::millis(2).0, run / 2));
             self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
         }
     }
@@ -148,17 +159,17 @@ pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario)
     }
     lines.sort_by_key(|(at, _)| *at);
     scenario.plan.extend(lines.into_iter().map(|(at, action)| Line { condition: Condition::At(at), action }));
-    if kinds.mid_step {
+    if kinds.crash_mid_step {
         for _ in 0..draw.range(1, 4) {
-            scenario.plan.push(mid_step(draw, scenario.run));
+            scenario.plan.push(crash_mid_step(draw, scenario.run));
         }
     }
     if kinds.power {
         for _ in 0..draw.range(0, 3) {
-            scenario.plan.push(mid_write(draw, scenario));
+            scenario.plan.push(power_loss_mid_write(draw, scenario));
         }
         for _ in 0..if scenario.cluster.options.snapshot_interval > 0 { draw.range(0, 3) } else { 0 } {
-            scenario.plan.push(mid_snapshot(draw, scenario));
+            scenario.plan.push(power_loss_mid_snapshot(draw, scenario));
         }
     }
     if kinds.interrupted_leaders && nodes > 1 {
@@ -172,7 +183,7 @@ pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario)
 }
 
 /// A crash at a protocol event, in the middle of the node's step.
-fn mid_step(draw: &mut Draw, run: Span) -> Line {
+fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
     let is_client_kind = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
     let peer_kinds: Vec<MessageKind> =
         MessageKind::NAMES.map(|(kind, _)| kind).into_iter().filter(|kind| !is_client_kind(kind)).collect();
@@ -189,11 +200,11 @@ fn mid_step(draw: &mut Draw, run: Span) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: draw.log(1, nth_max) as u32,
+        nth: draw.log_uniform(1, nth_max) as u32,
         before: draw.coin(),
-        delay: if draw.one_in(4) { Span(draw.log_time(10_000, 10_000_000)) } else { Span::ZERO },
+        delay: if draw.one_in(4) { Span(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Span::ZERO },
     };
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, run.0 / 4)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
@@ -201,18 +212,18 @@ fn mid_step(draw: &mut Draw, run: Span) -> Line {
 }
 
 /// A power loss during a disk operation, because only then can writes be lost or torn.
-fn mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
+fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
     let trigger = Trigger {
         who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event: EventKind::Writes,
         index: None,
         view: None,
         peer: None,
-        nth: draw.log(1, 600) as u32,
+        nth: draw.log_uniform(1, 600) as u32,
         before: false,
-        delay: Span(draw.log_time(1_000, scenario.disk.latency.1.0)),
+        delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
@@ -220,7 +231,7 @@ fn mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
 }
 
 /// A power loss while a snapshot replaces part of the log, which takes several disk operations.
-fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
+fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
     let trigger = Trigger {
         who: NodeSelector::Any,
@@ -228,11 +239,11 @@ fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: draw.log(1, 32) as u32,
+        nth: draw.log_uniform(1, 32) as u32,
         before: false,
-        delay: Span(draw.log_time(1_000, scenario.disk.latency.1.0 * 8)),
+        delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
         action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
@@ -245,7 +256,7 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
     for _ in 0..draw.range(2, 8) {
-        nth += draw.log(1, 32) as u32;
+        nth += draw.log_uniform(1, 32) as u32;
         let trigger = Trigger {
             who: NodeSelector::Leader,
             event: EventKind::Sends(MessageKind::Accept),
@@ -256,22 +267,23 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             before: true,
             delay: Span::ZERO,
         };
-        let duration = Some(Span(draw.log_time(timeout, timeout * 4)));
+        let duration = Some(Span(draw.log_uniform_nanos(timeout, timeout * 4)));
         let action = match draw.range(0, 3) {
             0 => Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
-            1 => Pause { node: Target::It, lasting: duration.into() }.into(),
-            _ => Isolate { node: Target::It, lasting: duration.into() }.into(),
+            1 => Pause { node: Target::It, fault_duration: duration.into() }.into(),
+            _ => Isolate { node: Target::It, fault_duration: duration.into() }.into(),
         };
         scenario.plan.push(Line { condition: Condition::Event(trigger), action });
     }
 }
 
 /// Sometimes wipes the disk of a non-stable member. That member never votes again.
-pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.core();
-    let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !core.contains(node)).collect();
-    if !outsiders.is_empty() && draw.one_in(4) {
-        let (node, at) = (*draw.pick(&outsiders), Time(draw.time(0, scenario.run.0 * 9 / 10)));
+pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
+    let core = scenario.stable_members();
+    let non_stable_members: Vec<NodeId> =
+        scenario.cluster.members().into_iter().filter(|node| !core.contains(node)).collect();
+    if !non_stable_members.is_empty() && draw.one_in(4) {
+        let (node, at) = (*draw.pick(&non_stable_members), Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)));
         scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node }.into() });
     }
 }
@@ -279,16 +291,16 @@ pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
 /// member qualifies only if another member always has a copy of its data.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
-    let configuration = scenario.cluster.configuration().expect("made to be legal");
+    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     if !has_honest_intersection(&configuration, NodeSet::EMPTY.with(node)) || draw.one_in(4) {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout.0;
     for _ in 0..draw.range(1, 2) {
-        let lie_at = draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
-        let power_loss_at = (lie_at + draw.log_time(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
-        let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
+        let lie_at = draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
+        let power_loss_at = (lie_at + draw.log_uniform_nanos(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
+        let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
         let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: duration }.into();
         let lie = Lie { node: Target::Node(node) }.into();
         for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
@@ -301,8 +313,9 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 /// - in the same incarnation, provided that other members hold everything that this member knows; or
 /// - at least two incarnations later, when the others have seen the newer incarnations. They then reject the member, so
 ///   it must not be a stable member.
-pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
-    let (core, configuration) = (scenario.core(), scenario.cluster.configuration().expect("made to be legal"));
+pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
+    let (core, configuration) =
+        (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && draw.coin();
     if draw.coin() || !undetectable && core.contains(&node) {
@@ -312,13 +325,13 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    let copied_at = draw.time(run / 10, run * 6 / 10);
+    let copied_at = draw.uniform_nanos(run / 10, run * 6 / 10);
     act(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
-    let pause = |draw: &mut Draw| draw.log_time(Span::millis(1).0, run / 8);
+    let pause = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
     for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
         at += pause(draw);
-        let duration = Some(Span(draw.log_time(Span::millis(1).0, Span::millis(50).0)));
+        let duration = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
         act(at, Crash { node: target, power: Power(draw.coin()), restart_after: duration }.into());
     }
     act(at + Span::millis(60).0 + pause(draw), RestoreDisk { node: target }.into());
@@ -326,19 +339,19 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
 /// then continues, so that a member that would serve wrong data gets the chance to do so.
-pub(super) fn beyond(draw: &mut Draw, scenario: &mut Scenario) {
-    (scenario.disk.beyond, scenario.liveness) = (true, Liveness::Off);
+pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
+    (scenario.disk.has_unlimited_damage, scenario.liveness) = (true, Liveness::Off);
     for _ in 0..draw.range(2, 8) {
         if draw.one_in(5) {
             let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-            let at = Time(draw.time(scenario.run.0 / 10, scenario.run.0));
+            let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0));
             scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node }.into() });
         } else {
             rot(draw, scenario);
         }
     }
     if draw.coin() {
-        let at = Time(draw.time(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
+        let at = Time(draw.uniform_nanos(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
         let action = CrashAll { power: Power(draw.coin()), restart_after: Some(Span::millis(5)) }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
@@ -362,7 +375,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         PreVoteReply,
     ]);
     let timeout = scenario.cluster.options.election_timeout.0;
-    let late = Span(draw.log_time(timeout / 2, timeout * 4));
+    let late = Span(draw.log_uniform_nanos(timeout / 2, timeout * 4));
     scenario.overrides.push(Override::Message {
         from: None,
         to: None,
@@ -378,16 +391,16 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Sometimes corrupts a whole log file shortly before its node restarts.
-pub(super) fn rotten_segment(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     if !draw.one_in(8) {
         return;
     }
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
-    let at = Time(draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash = at + Span(draw.log_time(10_000, Span::millis(50).0));
+    let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
+    let crash = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
     let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
     let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
     for (at, action) in [(at, rot), (crash, Crash { node, power: Power(draw.coin()), restart_after: duration }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
@@ -399,16 +412,17 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     use Damage::{Bit, Misdirected, Unreadable, Whole, Zero};
     use RotPart::{Body, Identity, Slot, Snapshot};
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
-    let at = Time(draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash_at = at + Span(draw.log_time(10_000, Span::millis(50).0));
-    for _ in 0..draw.log(1, 6) {
+    let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
+    let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
+    for _ in 0..draw.log_uniform(1, 6) {
         let part = *draw.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
         let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable]);
-        let index = if matches!(part, Body | Slot) && draw.coin() { Some(Index(draw.log(1, 64))) } else { None };
+        let index =
+            if matches!(part, Body | Slot) && draw.coin() { Some(Index(draw.log_uniform(1, 64))) } else { None };
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
     let action = Crash { node, power: Power(draw.coin()), restart_after: duration }.into();
     scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

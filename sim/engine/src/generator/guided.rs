@@ -8,7 +8,7 @@
 
 use super::{
     draw::Draw,
-    points::{Point, few_points, line},
+    points::{Point, fault_at_point, faults_at_points},
 };
 use crate::{
     scenario::Scenario,
@@ -30,7 +30,7 @@ const LINES_MAX: usize = 8;
 /// A run that reached new states, and the points where it did.
 struct CorpusEntry {
     scenario: Scenario,
-    fresh: Vec<Point>,
+    new_state_points: Vec<Point>,
 }
 
 /// Runs a campaign, and replaces the plan (and possibly the seed) with the first plan that violates a property, or else
@@ -49,7 +49,7 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
     for _ in 0..RUNS_MAX {
         let mut scenario = base.clone();
         if corpus.is_empty() || draw.range(1, 100) <= fresh_plan_percent {
-            few_points(draw, &mut scenario);
+            faults_at_points(draw, &mut scenario);
         } else {
             scenario = mutate(draw, corpus.as_slice());
         }
@@ -62,10 +62,10 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
             break;
         }
         let is_new = |step: &&Moment| step.state.is_some_and(|state| known.insert(state));
-        let fresh: Vec<Point> = steps.iter().filter(is_new).map(|step| Point::of(step, &steps)).collect();
-        if !fresh.is_empty() {
+        let new_state_points: Vec<Point> = steps.iter().filter(is_new).map(|step| Point::of(step, &steps)).collect();
+        if !new_state_points.is_empty() {
             last_productive.clone_from(&scenario);
-            add_to_corpus(&mut corpus, CorpusEntry { scenario, fresh });
+            add_to_corpus(&mut corpus, CorpusEntry { scenario, new_state_points });
         }
     }
     last_productive
@@ -73,15 +73,15 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
 
 /// A copy of one scenario from the corpus, with one mutation.
 fn mutate(draw: &mut Draw, corpus: &[CorpusEntry]) -> Scenario {
-    let CorpusEntry { scenario, fresh } = draw.pick(corpus);
+    let CorpusEntry { scenario, new_state_points } = draw.pick(corpus);
     let mut scenario = scenario.clone();
     let lines = scenario.plan.len();
     match draw.range(0, 9) {
         0 => scenario.seed = draw.range(0, u64::MAX),
         1 if lines > 1 => drop(scenario.plan.remove(draw.range(0, lines as u64 - 1) as usize)),
         _ => {
-            let point = *draw.pick(fresh);
-            let line = line(draw, &scenario, point);
+            let point = *draw.pick(new_state_points);
+            let line = fault_at_point(draw, &scenario, point);
             scenario.plan.push(line);
             if lines == LINES_MAX {
                 scenario.plan.remove(0);
@@ -95,8 +95,8 @@ fn mutate(draw: &mut Draw, corpus: &[CorpusEntry]) -> Scenario {
 fn add_to_corpus(corpus: &mut Vec<CorpusEntry>, new: CorpusEntry) {
     corpus.push(new);
     if corpus.len() > CORPUS_MAX {
-        let weakest = (0..corpus.len()).min_by_key(|position| corpus[*position].fresh.len());
-        corpus.remove(weakest.expect("more than a few"));
+        let weakest = (0..corpus.len()).min_by_key(|position| corpus[*position].new_state_points.len());
+        corpus.remove(weakest.expect("the corpus is not empty"));
     }
 }
 

@@ -47,18 +47,18 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
             view: None,
             index: None,
             nth: None,
-            effect: Delivery::Delay(Span(draw.log_time(timeout / 16, timeout))),
+            effect: Delivery::Delay(Span(draw.log_uniform_nanos(timeout / 16, timeout))),
         });
     }
     for _ in 0..draw.range(1, 4) {
-        let mut time = draw.time(run / 8, run * 7 / 8);
+        let mut time = draw.uniform_nanos(run / 8, run * 7 / 8);
         let part = *draw.pick(&[RotPart::Snapshot, RotPart::Snapshot, RotPart::Segment]);
         at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
-        let restart_after = draw.log_time(50_000, Span::millis(5).0);
+        let restart_after = draw.log_uniform_nanos(50_000, Span::millis(5).0);
         at(scenario, time + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Span(restart_after)) });
         time += restart_after;
         for _ in 0..draw.range(4, 12) {
-            time += draw.log_time(Span::millis(1).0, timeout / 4);
+            time += draw.log_uniform_nanos(Span::millis(1).0, timeout / 4);
             at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
         }
     }
@@ -70,15 +70,15 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let nodes = scenario.cluster.members();
     for _ in 0..draw.range(1, 3) {
-        let begin = draw.time(run / 8, run * 7 / 8);
+        let begin = draw.uniform_nanos(run / 8, run * 7 / 8);
         let spared = *draw.pick(&nodes);
         for node in nodes.iter().copied().filter(|node| *node != spared) {
-            let lasting = Some(Span(draw.log_time(timeout / 4, timeout * 2))).into();
-            at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), lasting });
+            let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
+            at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
         }
         let mut time = begin;
         for _ in 0..draw.range(1, 4) {
-            time += draw.log_time(Span::millis(1).0, timeout);
+            time += draw.log_uniform_nanos(Span::millis(1).0, timeout);
             let to = draw.coin().then(|| *draw.pick(&nodes));
             at(scenario, time, Transfer { node: Target::Leader, to });
         }
@@ -91,7 +91,7 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);
     for _ in 0..draw.range(2, 8) {
-        let time = draw.time(run / 10, run * 9 / 10);
+        let time = draw.uniform_nanos(run / 10, run * 9 / 10);
         let to = draw.coin().then(|| *draw.pick(&nodes));
         at(scenario, time, Transfer { node: Target::Leader, to });
     }
@@ -102,12 +102,15 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             groups[0].push(Endpoint::Client(0));
             groups[1].extend((1..clients).map(Endpoint::Client));
         }
-        let lasting = Some(Span(draw.log_time(timeout / 4, timeout * 4)));
+        let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 4)));
         let action = match draw.one_in(3) {
-            true => Pause { node: Target::It, lasting: lasting.into() }.into(),
-            false => Partition { sides: Sides { groups, oneway: draw.one_in(4) }, lasting: lasting.into() }.into(),
+            true => Pause { node: Target::It, fault_duration: fault_duration.into() }.into(),
+            false => {
+                Partition { sides: Sides { groups, oneway: draw.one_in(4) }, fault_duration: fault_duration.into() }
+                    .into()
+            }
         };
-        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_time(10_000, Span::millis(8).0)) };
+        let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_uniform_nanos(10_000, Span::millis(8).0)) };
         let trigger = Trigger {
             who: NodeSelector::Node(*leader),
             event: EventKind::Sends(MessageKind::Transfer),
@@ -132,6 +135,6 @@ mod tests {
     fn each_transfer_situation_is_reached() {
         check_situations(damaged_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
         check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);
-        check_situations(unreachable_old_leaders, &[(Mark::TransferFromSilenced, 4)]);
+        check_situations(unreachable_old_leaders, &[(Mark::TransferFromUnreachableLeader, 4)]);
     }
 }

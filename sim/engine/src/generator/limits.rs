@@ -11,11 +11,12 @@ use iosdb_core::journal::segment_bytes_min;
 const HISTORY_BYTES_PER_MS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
-pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn set_boundary_values(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     for _ in 0..if draw.coin() { draw.range(1, 3) } else { 0 } {
         let position = draw.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
-        let (key, boundaries) = CLUSTER.iter().chain(WORKLOAD).nth(position).expect("within both tables");
+        let (key, boundaries) =
+            CLUSTER.iter().chain(WORKLOAD).nth(position).expect("the position is in one of the two tables");
         let value = draw.pick(boundaries);
         let result = if position < CLUSTER.len() { cluster.set(key, value) } else { workload.set(key, value) };
         result.expect("a known key").expect("a valid value");

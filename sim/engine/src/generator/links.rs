@@ -10,40 +10,40 @@ use iosdb_core::{NodeId, Span, Time};
 /// Draws a partition. With probability 1/8 it lasts until the liveness phase, and only the stable members are
 /// reconnected then. Otherwise it recurs with probability 1/4.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
-    let lasting = lasting(draw, duration);
+    let fault_duration = fault_duration(draw, duration);
     let mut ends: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     for last in (1..ends.len()).rev() {
         ends.swap(last, draw.range(0, last as u64) as usize);
     }
     match draw.range(0, 8) {
-        0 => Isolate { node: draw.node(nodes), lasting }.into(),
-        1 => Cut { links: vec![(ends[0], ends[1])], lasting }.into(),
+        0 => Isolate { node: draw.fault_target(nodes), fault_duration }.into(),
+        1 => Cut { links: vec![(ends[0], ends[1])], fault_duration }.into(),
         2 if nodes >= 3 => {
             // A bridge: the last node can reach both sides, which cannot reach each other.
             let middle = ends.len() / 2;
             ends.pop();
             let right = ends.split_off(middle);
-            Partition { sides: Sides { groups: vec![ends, right], oneway: false }, lasting }.into()
+            Partition { sides: Sides { groups: vec![ends, right], oneway: false }, fault_duration }.into()
         }
-        3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &ends), lasting }.into(),
-        4..=5 => Cut { links: any_links(draw, &ends), lasting }.into(),
+        3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &ends), fault_duration }.into(),
+        4..=5 => Cut { links: any_links(draw, &ends), fault_duration }.into(),
         shape => {
             let right = ends.split_off(draw.range(1, u64::from(nodes) - 1) as usize);
-            Partition { sides: Sides { groups: vec![ends, right], oneway: shape == 8 }, lasting }.into()
+            Partition { sides: Sides { groups: vec![ends, right], oneway: shape == 8 }, fault_duration }.into()
         }
     }
 }
 
-fn lasting(draw: &mut Draw, duration: Span) -> FaultDuration {
+fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
     if draw.one_in(8) {
         return FaultDuration::default();
     }
     if !draw.one_in(4) {
         return Some(duration).into();
     }
-    let times = draw.log(2, 16) as u32;
-    let hold = Span(draw.log_time(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
-    let gap = Span(draw.log_time(Span::millis(1).0, hold.0.max(Span::millis(2).0)));
+    let times = draw.log_uniform(2, 16) as u32;
+    let hold = Span(draw.log_uniform_nanos(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
+    let gap = Span(draw.log_uniform_nanos(Span::millis(1).0, hold.0.max(Span::millis(2).0)));
     FaultDuration { time: Some(hold), flap: Some(Flap { times, gap }) }
 }
 
@@ -74,7 +74,7 @@ fn pairs(ends: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, 
 
 /// Clogs a few links, or all links to or from one member. Client links can be clogged too.
 pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
-    let lasting = lasting(draw, duration);
+    let fault_duration = fault_duration(draw, duration);
     let mut ends: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     let hub = ends.swap_remove(draw.range(0, ends.len() as u64 - 1) as usize);
     let links = match draw.range(0, 4) {
@@ -90,7 +90,7 @@ pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action
         }
         _ => vec![(hub, *draw.pick(&ends))],
     };
-    Clog { links, lasting }.into()
+    Clog { links, fault_duration }.into()
 }
 
 /// Draws the message order of the scenario, and returns the times at which priorities change.
@@ -100,16 +100,16 @@ pub(crate) fn order(draw: &mut Draw, scenario: &mut Scenario) -> Vec<(Time, Acti
     if draw.one_in(3) {
         let from = draw.range(0, nodes - 1);
         let to = (from + draw.range(1, nodes - 1)) % nodes;
-        let by = Span(draw.log_time(Span::millis(1).0, timeout));
+        let by = Span(draw.log_uniform_nanos(Span::millis(1).0, timeout));
         scenario.order = Order::SlowLink { from: NodeId(from as u8), to: NodeId(to as u8), by };
         return Vec::new();
     }
     let by = if draw.coin() { RankedBy::Links } else { RankedBy::Nodes };
-    scenario.order = Order::Priorities { by, step: Span(draw.log_time(Span::millis(1).0, timeout / 3)) };
-    (0..draw.range(0, 4)).map(|_| (Time(draw.time(0, scenario.run.0 * 9 / 10)), Rerank {}.into())).collect()
+    scenario.order = Order::Priorities { by, step: Span(draw.log_uniform_nanos(Span::millis(1).0, timeout / 3)) };
+    (0..draw.range(0, 4)).map(|_| (Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)), Rerank {}.into())).collect()
 }
 
 /// A limit on the messages in flight on a link.
-pub(crate) fn queue(draw: &mut Draw) -> u32 {
-    draw.log(1, 64) as u32
+pub(crate) fn queue_capacity(draw: &mut Draw) -> u32 {
+    draw.log_uniform(1, 64) as u32
 }

@@ -29,14 +29,17 @@ use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
 pub(crate) use draw::Draw;
 use draw::Substream;
-use faults::{beyond, late_replies, lease, liveness, lying_disk, old_copy, plan, rotten_segment, wiped_outsider};
+use faults::{
+    corrupt_segment, exceed_fault_budget, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
+    wipe_non_stable_member,
+};
 use guided::guided;
 use handovers::handovers;
 use iosdb_core::Span;
-use links::queue;
+use links::queue_capacity;
 use overload::{add_burst, overloaded};
-use points::few_points;
-use rare::rare;
+use points::faults_at_points;
+use rare::add_rare_fault;
 use repairs::repairs;
 use spared_core::spared_core;
 
@@ -48,7 +51,7 @@ pub enum Profile {
     Swarm,
     /// Like swarm, with more damage than the protocol promises to survive. Everything served must still be correct.
     Beyond,
-    /// No faults; checks that a healthy cluster is fast and clean.
+    /// No faults; checks that a healthy cluster is fast and has no errors.
     Calm,
     /// No faults and a large workload, to measure the speed of the simulator.
     Perf,
@@ -81,7 +84,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Swarm => {
-            let mut scenario = ordinary(&mut draw, seed);
+            let mut scenario = swarm_or_overload(&mut draw, seed);
             let mut substream = Draw::substream(seed, Substream::Guidance);
             if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut substream, &mut scenario);
@@ -89,13 +92,13 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             scenario
         }
         Profile::Beyond => {
-            let mut scenario = ordinary(&mut draw, seed);
-            beyond(&mut draw, &mut scenario);
+            let mut scenario = swarm_or_overload(&mut draw, seed);
+            exceed_fault_budget(&mut draw, &mut scenario);
             scenario
         }
         Profile::Overload => limited_resources(&mut draw, &mut Draw::substream(seed, Substream::Overload), seed),
         Profile::Calm => {
-            let cluster = cluster(&mut draw, &mut Draw::substream(seed, Substream::Bytes));
+            let cluster = cluster(&mut draw, &mut Draw::substream(seed, Substream::ByteLimits));
             let run = Scenario::default().run;
             let workload = workload(&mut draw, &cluster, run);
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
@@ -117,7 +120,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     scenario
 }
 
-fn ordinary(draw: &mut Draw, seed: u64) -> Scenario {
+fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
     if substream.one_in(OVERLOAD_ONE_IN) { limited_resources(draw, &mut substream, seed) } else { swarm(draw, seed) }
 }
@@ -145,7 +148,7 @@ pub(crate) struct FaultKinds {
     pub interrupted_leaders: bool,
     pub processes: bool,
     pub power: bool,
-    pub mid_step: bool,
+    pub crash_mid_step: bool,
     pub pauses: bool,
     pub disks: bool,
     pub disk_errors: bool,
@@ -163,11 +166,11 @@ pub(crate) struct FaultKinds {
 
 fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     let calm = draw.one_in(16);
-    let leased = draw.one_in(3);
-    let kinds = kinds(draw, calm, leased);
-    let cluster = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
+    let has_lease = draw.one_in(3);
+    let kinds = fault_kinds(draw, calm, has_lease);
+    let cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
     let timeout = cluster.options.election_timeout;
-    let run = Span(draw.log_time(Span::millis(800).0, Span::millis(4000).0));
+    let run = Span(draw.log_uniform_nanos(Span::millis(800).0, Span::millis(4000).0));
     let mut scenario = Scenario {
         seed,
         network: links(draw, timeout, kinds.links),
@@ -182,34 +185,34 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         scenario.clocks = clocks(draw, scenario.cluster.nodes);
     }
     watches_and_locks(&mut Draw::substream(seed, Substream::Watches), &mut scenario.workload);
-    limits::at_limits(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
+    limits::set_boundary_values(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
     plan(draw, &kinds, &mut scenario);
     extend_timeouts(&mut scenario, kinds.slow || kinds.order);
-    if leased {
+    if has_lease {
         lease(draw, &mut scenario);
     }
     scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
-    limit_locks(&mut scenario, leased || kinds.clock_jumps);
+    limit_locks(&mut scenario, has_lease || kinds.clock_jumps);
     if scenario.workload.lockers > 0 {
         claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
     }
     scenario.liveness = liveness(draw, &scenario.cluster);
     if draw.coin() {
-        scenario.cluster.before_force = draw.log(1, 8) as u32;
+        scenario.cluster.suggest_election_after = draw.log_uniform(1, 8) as u32;
     }
-    damage(draw, &kinds, &mut scenario);
-    let mut substream = Draw::substream(seed, Substream::Outsider);
+    corrupt_messages(draw, &kinds, &mut scenario);
+    let mut substream = Draw::substream(seed, Substream::NonStableMember);
     if !calm {
-        wiped_outsider(&mut substream, &mut scenario);
+        wipe_non_stable_member(&mut substream, &mut scenario);
         data_loss_faults(seed, &mut scenario);
     }
     short_queues(draw, &kinds, &mut scenario);
     // These draws change the cluster settings, so they come before any dry run.
-    scenario.cluster.restored = Draw::substream(seed, Substream::Restored).one_in(12);
+    scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
     scenario.cluster.upgrades = Draw::substream(seed, Substream::Upgrades).one_in(8);
     limits::keep_snapshots_short(&mut scenario);
     match draw.range(0, 7) {
-        0 if !calm => few_points(draw, &mut scenario),
+        0 if !calm => faults_at_points(draw, &mut scenario),
         1 if !calm => late_replies(draw, &mut scenario),
         _ => {}
     }
@@ -232,7 +235,7 @@ fn skip_restore_for_indexed_faults(scenario: &mut Scenario) {
     scenario.cluster.restored &= !scenario.plan.iter().any(targets_index);
 }
 
-fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> FaultKinds {
+fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
     let mut on = || draw.coin() && !calm;
     FaultKinds {
         calm,
@@ -242,7 +245,7 @@ fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> FaultKinds {
         interrupted_leaders: on(),
         processes: on(),
         power: on(),
-        mid_step: on(),
+        crash_mid_step: on(),
         pauses: on(),
         disks: on(),
         disk_errors: on() && on(),
@@ -252,9 +255,9 @@ fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> FaultKinds {
         slow: on(),
         clients: on(),
         clogs: on(),
-        clock_jumps: on() && !leased,
-        order: on() && !leased,
-        queues: on() && !leased,
+        clock_jumps: on() && !has_lease,
+        order: on() && !has_lease,
+        queues: on() && !has_lease,
     }
 }
 
@@ -292,29 +295,29 @@ fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ:
 
 /// Faults in which a disk loses far more than a record. Each kind is drawn from a separate sequence.
 fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
-    lying_disk(&mut Draw::substream(seed, Substream::Lie), scenario);
-    old_copy(&mut Draw::substream(seed, Substream::Copy), scenario);
-    rotten_segment(&mut Draw::substream(seed, Substream::Segment), scenario);
+    lying_disk(&mut Draw::substream(seed, Substream::LyingDisk), scenario);
+    restore_old_disk_copy(&mut Draw::substream(seed, Substream::OldDiskCopy), scenario);
+    corrupt_segment(&mut Draw::substream(seed, Substream::CorruptSegment), scenario);
 }
 
 /// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults come
 /// last, because some of them exclude other faults.
-fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
+fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
         (Substream::Handovers, 6, handovers),
-        (Substream::Contest, 40, contested_index),
+        (Substream::ContestedIndex, 40, contested_index),
     ] {
         let mut draw = Draw::substream(seed, substream);
         if draw.one_in(one_in) {
             add_faults(&mut draw, scenario);
         }
     }
-    if outsider.one_in(8) {
-        rare(outsider, scenario);
+    if rare_draw.one_in(8) {
+        add_rare_fault(rare_draw, scenario);
     }
     // This removes the faults that would reach the stable members, so it comes last.
-    let mut draw = Draw::substream(seed, Substream::Spared);
+    let mut draw = Draw::substream(seed, Substream::SparedStableMembers);
     if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
     }
@@ -335,16 +338,16 @@ fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
 fn short_queues(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     for network in [&mut scenario.network, &mut scenario.client_network] {
         if kinds.queues && draw.coin() {
-            network.queue = queue(draw);
+            network.queue = queue_capacity(draw);
         }
     }
 }
 
 /// Corrupts messages in transit.
-fn damage(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     for (on, network) in [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)] {
         if on && draw.one_in(6) {
-            network.damage = draw.log(500, 20_000) as u32;
+            network.damage = draw.log_uniform(500, 20_000) as u32;
         }
     }
 }
@@ -356,7 +359,7 @@ fn damage(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
 fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     let Scenario { network, client_network, disk, cluster, order, .. } = scenario;
     let options = &cluster.options;
-    let hop = network.delay.1.0 + order.latest().0;
+    let hop = network.delay.1.0 + order.max_extra_delay().0;
     let attempt = (client_network.delay.1.0 + hop) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
     // A batch of a few bytes holds a single request, whatever the maximum count is.
     let batch = if options.max_batch_bytes < 1024 { 1 } else { options.max_batch as u64 };
@@ -378,7 +381,7 @@ pub(super) mod tests {
     };
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
-    pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), wanted: &[(Mark, u64)]) {
+    pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..150 {
             let mut scenario = generate(Profile::Swarm, seed);
@@ -391,7 +394,7 @@ pub(super) mod tests {
             assert_eq!(outcome.violation, None, "{scenario}");
             reached.add(&outcome.marks);
         }
-        for (mark, runs_min) in wanted {
+        for (mark, runs_min) in expected {
             let runs = reached.iter().find(|(name, _)| name == mark.name()).map_or(0, |(_, runs)| runs);
             assert!(runs >= *runs_min, "{} in {runs} runs", mark.name());
         }
@@ -446,7 +449,9 @@ pub(super) mod tests {
         let scenarios: Vec<Scenario> = (0..100).map(|seed| generate(Profile::Beyond, seed)).collect();
         let wipes = |scenario: &Scenario| scenario.plan.iter().any(|line| matches!(line.action, Action::WipeDisk(_)));
         assert!(scenarios.iter().any(wipes) && scenarios.iter().any(|scenario| !wipes(scenario)));
-        assert!(scenarios.iter().all(|scenario| scenario.disk.beyond && scenario.liveness == Liveness::Off));
+        assert!(
+            scenarios.iter().all(|scenario| scenario.disk.has_unlimited_damage && scenario.liveness == Liveness::Off)
+        );
         let mut world = crate::world::World::default();
         let mut sum = crate::outcome::Counters::default();
         for scenario in &scenarios[..40] {
@@ -454,8 +459,8 @@ pub(super) mod tests {
             assert_eq!(outcome.violation, None, "{scenario}");
             sum.merge(&outcome.counters);
         }
-        use Counter::{OpensRefused, RotRefused, RottenFound};
-        assert!(sum.get(OpensRefused) > 0 && sum.get(RottenFound) > 0, "members notice damage");
+        use Counter::{CorruptEntriesFound, OpensRefused, RotRefused};
+        assert!(sum.get(OpensRefused) > 0 && sum.get(CorruptEntriesFound) > 0, "members notice damage");
         assert_eq!(sum.get(RotRefused), 0, "no damage is forbidden");
     }
 

@@ -5,14 +5,14 @@
 
 use super::{
     cluster::{cluster, links},
-    draw::{Draw, Substream, two_digits},
+    draw::{Draw, Substream, round_to_two_digits},
+    fault_kinds,
     faults::plan,
-    kinds,
 };
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Disk, FaultDuration, Flap, Line, Links, Liveness, Processor, Scenario,
     Target, Workload,
-    faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
+    faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
 };
 use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
 
@@ -21,25 +21,29 @@ use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
 struct Scale {
     timeout: Span,
     /// Bytes that the bottleneck moves in an election timeout.
-    capacity: u64,
-    value: u64,
+    capacity_bytes: u64,
+    value_bytes: u64,
 }
 
 impl Scale {
     fn draw(draw: &mut Draw, timeout: Span) -> Self {
-        let capacity = draw.log(48 << 10, 128 << 10);
-        Self { timeout, capacity, value: two_digits(draw.log(capacity / 16, capacity / 2)) }
+        let capacity_bytes = draw.log_uniform(48 << 10, 128 << 10);
+        Self {
+            timeout,
+            capacity_bytes,
+            value_bytes: round_to_two_digits(draw.log_uniform(capacity_bytes / 16, capacity_bytes / 2)),
+        }
     }
 
     /// The rate of the bottleneck, in bytes per second.
     fn rate(self) -> u64 {
-        two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
+        round_to_two_digits(self.capacity_bytes * 1_000_000_000 / self.timeout.0)
     }
 
     /// A load that keeps the bottleneck busy for `timeouts` election timeouts.
     fn load(self, timeouts: u64, over: Span) -> Action {
-        let writes = (self.capacity * timeouts / self.value) as u32;
-        Load { writes: Writes { writes, value: self.value as u32, over } }.into()
+        let writes = (self.capacity_bytes * timeouts / self.value_bytes) as u32;
+        Load { writes: Writes { writes, value: self.value_bytes as u32, over } }.into()
     }
 }
 
@@ -53,7 +57,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
     let mut scale = Scale::draw(draw, timeout);
-    let delay = Span(draw.log_time(50_000, timeout.0 / 100));
+    let delay = Span(draw.log_uniform_nanos(50_000, timeout.0 / 100));
     let network = Links { delay: (delay, delay.times(2)), ..Links::default() };
     let mut scenario = Scenario {
         seed,
@@ -72,14 +76,14 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     if scenario.cluster.options.participant == Participant::Forward {
         // With larger values, a leader has only one value in flight. Its link then idles while the acceptance waits
         // behind forwarded writes, and goodput falls to a third.
-        scale.value = scale.value.min(two_digits(scale.capacity / 3));
+        scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
     }
     let begin = timeout.times(draw.range(5, 6));
     let (load, duration) = if draw.coin() {
-        let timeouts = draw.log(2, 8);
+        let timeouts = draw.log_uniform(2, 8);
         (scale.load(timeouts, Span::ZERO), timeouts)
     } else {
-        (scale.load(11 * draw.log(2, 10), timeout.times(11)), 11)
+        (scale.load(11 * draw.log_uniform(2, 10), timeout.times(11)), 11)
     };
     scenario.plan.push(at(begin, load));
     scenario.run = begin + timeout.times(duration + 28);
@@ -87,7 +91,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         scenario.run = begin + timeout.times(duration + 4);
         usual_faults(draw, &mut scenario);
     } else {
-        let midway = begin + Span(draw.time(timeout.0 / 4, timeout.0 * duration.min(4)));
+        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * duration.min(4)));
         fault_under_load(draw, scale, midway, &mut scenario);
     }
     scenario
@@ -95,17 +99,17 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
 
 /// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
 fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
-    let drawn = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
+    let drawn = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
     let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = drawn.options;
     let mut cluster = Cluster {
         nodes: *draw.pick(&[3, 3, 3, 4, 5]),
-        window: draw.log(8, 64),
+        window: draw.log_uniform(8, 64),
         implicit_commit: drawn.implicit_commit,
         clients: draw.range(2, 5) as u8,
         session_ttl: election_timeout.times(draw.range(12, 24)),
         client_retry: election_timeout.times(draw.range(1, 2)),
         client_deadline: election_timeout.times(draw.range(8, 12)),
-        before_force: if draw.coin() { 4 } else { 0 },
+        suggest_election_after: if draw.coin() { 4 } else { 0 },
         ..Cluster::default()
     };
     if draw.one_in(8) {
@@ -115,11 +119,11 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
     (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
     (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
     options.delegate = if draw.coin() { delegate } else { options.delegate };
-    options.max_batch_bytes = draw.log(4 << 10, 64 << 10) as usize;
-    options.snapshot_block = draw.log(4 << 10, 8 << 10) as u32;
+    options.max_batch_bytes = draw.log_uniform(4 << 10, 64 << 10) as usize;
+    options.snapshot_block = draw.log_uniform(4 << 10, 8 << 10) as u32;
     options.journal.segment_bytes = 256 << 10;
     if draw.one_in(3) {
-        options.snapshot_growth = draw.log(64 << 10, 256 << 10);
+        options.snapshot_growth = draw.log_uniform(64 << 10, 256 << 10);
     }
     cluster
 }
@@ -127,7 +131,7 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
 /// Makes either the links or the disks the bottleneck. The other resources are often limited too.
 fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
-    let mut higher_rate = |factor| if draw.coin() { rate * draw.log(factor, 4 * factor) } else { 0 };
+    let mut higher_rate = |factor| if draw.coin() { rate * draw.log_uniform(factor, 4 * factor) } else { 0 };
     let (other_rate, processor) = (higher_rate(2), higher_rate(16));
     scenario.client_network.bandwidth = higher_rate(16);
     if processor > 0 {
@@ -135,26 +139,28 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     }
     (scenario.network.bandwidth, scenario.disk.throughput) =
         if draw.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
-    scenario.network.buffer = two_digits(scale.capacity * 16);
+    scenario.network.buffer = round_to_two_digits(scale.capacity_bytes * 16);
 }
 
 /// Sometimes adds one fault in the middle of the load.
 fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
-    let (power, duration) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
+    let (power, duration) = (Power(draw.coin()), Span(draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
     let action = match draw.range(0, 8) {
         0 => Crash { node: Target::Leader, power, restart_after: draw.coin().then_some(duration) }.into(),
-        1 => Crash { node: draw.node(nodes), power, restart_after: Some(duration) }.into(),
+        1 => Crash { node: draw.fault_target(nodes), power, restart_after: Some(duration) }.into(),
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
             // At the reduced rate, a value still gets through within an election timeout.
-            let (what, to) = (*draw.pick(&[Slow::Disk, Slow::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
-            Narrow { node: draw.node(nodes), what, to, lasting: Some(duration).into() }.into()
+            let (what, to) =
+                (*draw.pick(&[Component::Disk, Component::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
+            Throttle { node: draw.fault_target(nodes), what, to, fault_duration: Some(duration).into() }.into()
         }
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
             scenario.cluster.spares = 1;
-            let lasting = FaultDuration { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
-            Members { nodes: (0..nodes).map(NodeId).collect(), lasting }.into()
+            let fault_duration =
+                FaultDuration { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
+            Members { nodes: (0..nodes).map(NodeId).collect(), fault_duration }.into()
         }
         // The client retries all its pending writes.
         5 => Disconnect { client: ClientId(1) }.into(),
@@ -164,7 +170,7 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
 }
 
 fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
-    let mut kinds = kinds(draw, false, false);
+    let mut kinds = fault_kinds(draw, false, false);
     // The lease of a lock needs clocks that do not jump.
     kinds.clock_jumps = false;
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
@@ -178,13 +184,20 @@ fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
 pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let scale = Scale::draw(draw, timeout);
-    let scale = Scale { value: scale.value.min(8000), ..scale };
-    let begin = Span(draw.time(run / 10, run * 6 / 10));
-    let (what, duration) = (*draw.pick(&[Slow::Disk, Slow::Links, Slow::Links]), Span(draw.time(run / 10, run / 2)));
+    let scale = Scale { value_bytes: scale.value_bytes.min(8000), ..scale };
+    let begin = Span(draw.uniform_nanos(run / 10, run * 6 / 10));
+    let (what, duration) = (
+        *draw.pick(&[Component::Disk, Component::Links, Component::Links]),
+        Span(draw.uniform_nanos(run / 10, run / 2)),
+    );
     for node in scenario.cluster.members() {
         if !draw.one_in(3) {
-            let narrow =
-                Narrow { node: Target::Node(node), what, to: Rate(scale.rate()), lasting: Some(duration).into() };
+            let narrow = Throttle {
+                node: Target::Node(node),
+                what,
+                to: Rate(scale.rate()),
+                fault_duration: Some(duration).into(),
+            };
             scenario.plan.push(at(begin, narrow.into()));
         }
     }
@@ -192,6 +205,6 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.push(at(begin, scale.load(timeouts, over)));
     // The burst enlarges the state, and a snapshot of that state must still fit in few blocks.
     let options = &mut scenario.cluster.options;
-    options.snapshot_block = options.snapshot_block.max((scale.capacity * timeouts / 32) as u32);
-    options.length_bytes = options.length_bytes.max(scale.value * 4);
+    options.snapshot_block = options.snapshot_block.max((scale.capacity_bytes * timeouts / 32) as u32);
+    options.length_bytes = options.length_bytes.max(scale.value_bytes * 4);
 }

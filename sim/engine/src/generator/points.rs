@@ -35,20 +35,20 @@ impl Point {
 }
 
 /// Replaces the plan by faults at a few points of a dry run.
-pub(super) fn few_points(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn faults_at_points(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.clear();
     let moments = World::default().moments(scenario);
     if !moments.is_empty() {
         for _ in 0..draw.range(1, POINTS_MAX) {
             let point = Point::of(draw.pick(&moments), &moments);
-            let line = line(draw, scenario, point);
+            let line = fault_at_point(draw, scenario, point);
             scenario.plan.push(line);
         }
     }
 }
 
 /// A plan line with a fault at this point.
-pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: Point) -> Line {
+pub(super) fn fault_at_point(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: Point) -> Line {
     let trigger = Trigger {
         who: NodeSelector::Node(moment.event.node),
         event: moment.event.kind,
@@ -65,12 +65,12 @@ pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: 
 /// A fault of the node at which the event happens. Its duration is on the scale of an election timeout.
 fn fault(draw: &mut Draw, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
+    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
     let node = Target::It;
     match draw.range(0, 5) {
         0..=1 => Crash { node, power: Power(true), restart_after: duration }.into(),
         2 => Crash { node, power: Power(false), restart_after: duration }.into(),
-        3 => Pause { node, lasting: duration.into() }.into(),
-        _ => Isolate { node, lasting: duration.into() }.into(),
+        3 => Pause { node, fault_duration: duration.into() }.into(),
+        _ => Isolate { node, fault_duration: duration.into() }.into(),
     }
 }

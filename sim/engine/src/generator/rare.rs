@@ -23,7 +23,7 @@ pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
 }
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
-pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_rare_fault(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
     }
@@ -50,10 +50,10 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     read_at_participants(draw, scenario);
     let mut index = 1;
     for _ in 0..draw.range(1, 4) {
-        index += draw.log(1, 32);
+        index += draw.log_uniform(1, 32);
         let index_offset = draw.range(0, 2);
         let sends = EventKind::Sends(MessageKind::Accepted);
-        let delay = draw.log_time(10_000, 5_000_000);
+        let delay = draw.log_uniform_nanos(10_000, 5_000_000);
         let mut act = |delay, action| {
             let condition = when(NodeSelector::Node(node), sends, Some(index + index_offset), 1, delay);
             scenario.plan.push(Line { condition, action });
@@ -65,13 +65,13 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
                 act(delay, action);
             }
         }
-        let restart_after = draw.log_time(100_000, 20_000_000);
+        let restart_after = draw.log_uniform_nanos(100_000, 20_000_000);
         let power = Power(draw.coin());
         let mut crash = |delay, node, restart_after| {
             act(delay, Crash { node, power, restart_after: Some(Span(restart_after)) }.into())
         };
         crash(delay, Target::Node(node), restart_after);
-        let (soon, later) = (draw.log_time(1_000, timeout), draw.log_time(timeout, timeout * 4));
+        let (soon, later) = (draw.log_uniform_nanos(1_000, timeout), draw.log_uniform_nanos(timeout, timeout * 4));
         match draw.range(0, 3) {
             0 => crash(delay + soon, Target::Leader, later),
             1 => crash(delay + restart_after + soon, Target::Node(node), restart_after),
@@ -98,18 +98,23 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
         _ => {}
     }
-    let late = draw.log_time(timeout / 16, timeout / 2);
+    let late = draw.log_uniform_nanos(timeout / 16, timeout / 2);
     override_all(scenario, kind, None, Delivery::Duplicate(Span(late)));
     override_all(scenario, request, None, Delivery::Delay(Span(late - late / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
         for _ in 0..draw.range(2, 8) {
-            nth += draw.log(1, 8) as u32;
-            let restart_after = Some(Span(draw.log_time(late / 64, late / 2)));
+            nth += draw.log_uniform(1, 8) as u32;
+            let restart_after = Some(Span(draw.log_uniform_nanos(late / 64, late / 2)));
             let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
-            let condition =
-                when(NodeSelector::Node(node), EventKind::Receives(kind), None, nth, draw.log_time(1_000, late / 4));
+            let condition = when(
+                NodeSelector::Node(node),
+                EventKind::Receives(kind),
+                None,
+                nth,
+                draw.log_uniform_nanos(1_000, late / 4),
+            );
             scenario.plan.push(Line { condition, action });
         }
     }
@@ -129,11 +134,11 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let late = Span(draw.log_time(timeout, timeout * 4));
+    let late = Span(draw.log_uniform_nanos(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
         override_all(scenario, kind, Some(node), Delivery::Delay(late));
     }
-    if scenario.core().contains(&node) {
+    if scenario.stable_members().contains(&node) {
         scenario.liveness = Liveness::Off;
     }
     scenario.cluster.options.participant = Participant::Forward;
@@ -144,11 +149,11 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
 /// Non-stable members crash permanently right after sending `Prepare`. A member that has promised the abandoned view
 /// times out and must find another leader.
 fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.core();
+    let core = scenario.stable_members();
     for node in scenario.cluster.members().into_iter().filter(|node| !core.contains(node)) {
         let nth = draw.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
         let action = Crash { node: Target::It, power: Power(draw.coin()), restart_after: None }.into();
-        let delay = if draw.coin() { 0 } else { draw.log_time(1_000, 10_000_000) };
+        let delay = if draw.coin() { 0 } else { draw.log_uniform_nanos(1_000, 10_000_000) };
         let sends = EventKind::Sends(MessageKind::Prepare);
         scenario.plan.push(Line { condition: when(NodeSelector::Node(node), sends, None, nth, delay), action });
     }
@@ -163,7 +168,8 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
     let groups = vec![vec![Endpoint::Node(node)], others.into_iter().map(Endpoint::Node).collect()];
-    let cut = faults::Partition { sides: Sides { groups, oneway: false }, lasting: Some(timeout.times(8)).into() };
+    let cut =
+        faults::Partition { sides: Sides { groups, oneway: false }, fault_duration: Some(timeout.times(8)).into() };
     scenario
         .plan
         .push(Line { condition: when(NodeSelector::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
@@ -176,7 +182,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
-/// answered. So faults that prevent connections to a member are removed, and clients start after the cluster has been
+/// answered. Faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
@@ -194,12 +200,12 @@ fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     plan.retain(|line| spares_connections(&line.action));
     plan.extend((0..cluster.clients).map(|client| Line {
         condition: Condition::At(Time::ZERO),
-        action: faults::PauseClient { client: ClientId(client), lasting: Some(Span::millis(100)).into() }.into(),
+        action: faults::PauseClient { client: ClientId(client), fault_duration: Some(Span::millis(100)).into() }.into(),
     }));
     for client in (0..cluster.clients).map(ClientId) {
-        let condition = when(NodeSelector::Any, EventKind::NotesRead, None, draw.log(1, 16) as u32, 0);
-        let lasting = Some(Span(draw.log_time(Span::millis(10).0, Span::millis(200).0))).into();
-        plan.push(Line { condition, action: faults::PauseClient { client, lasting }.into() });
+        let condition = when(NodeSelector::Any, EventKind::NotesRead, None, draw.log_uniform(1, 16) as u32, 0);
+        let fault_duration = Some(Span(draw.log_uniform_nanos(Span::millis(10).0, Span::millis(200).0))).into();
+        plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
     (cluster.client_retry, cluster.client_deadline) = (LONG_TIMEOUT, LONG_TIMEOUT.times(2));
@@ -235,7 +241,7 @@ mod tests {
         let mut scenarios: Vec<Scenario> = (0..60).map(|seed| generate(Profile::Swarm, seed)).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
-            add_faults(&mut Draw::substream(scenario.seed, Substream::Outsider), scenario);
+            add_faults(&mut Draw::substream(scenario.seed, Substream::NonStableMember), scenario);
             assert_eq!(crate::scenario::check::first_error(scenario), None, "{scenario}");
             let outcome = world.run(scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
@@ -247,7 +253,7 @@ mod tests {
     #[test]
     fn unidentified_losses_are_detected() {
         let (_, sum) = run_seeds(unidentified_losses);
-        assert!(sum.get(Counter::LossesFound) >= 10, "{}", sum.get(Counter::LossesFound));
+        assert!(sum.get(Counter::IncompleteLogsFound) >= 10, "{}", sum.get(Counter::IncompleteLogsFound));
     }
 
     #[test]
@@ -261,7 +267,7 @@ mod tests {
     fn member_with_late_leader_messages_serves_requests() {
         let (scenarios, sum) = run_seeds(late_leader_messages);
         assert!(scenarios.iter().all(|scenario| scenario.cluster.options.participant_read));
-        assert!(sum.get(Counter::QuorumReads) > 100 && sum.get(Counter::ForwardsPlaced) > 100);
+        assert!(sum.get(Counter::QuorumReads) > 100 && sum.get(Counter::ForwardIndexesReported) > 100);
     }
 
     #[test]
@@ -275,7 +281,7 @@ mod tests {
     #[test]
     fn returning_candidate_disrupts_leader_with_pending_reads() {
         let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
-        for (counter, margin) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
+        for (counter, margin) in [(Counter::LeaderReads, 1000), (Counter::StepDowns, 10)] {
             let (with, without) = (with.get(counter), without.get(counter));
             assert!(with > without + margin, "{counter:?}: {with} versus {without}");
         }

@@ -27,12 +27,12 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    let mut at = draw.time(run / 10, run / 3);
+    let mut at = draw.uniform_nanos(run / 10, run / 3);
     let isolated = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
-    let lasting = Some(Span(draw.log_time(timeout * 2, run)));
-    act(at, Isolate { node: Target::Node(isolated), lasting: lasting.into() }.into());
+    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 2, run)));
+    act(at, Isolate { node: Target::Node(isolated), fault_duration: fault_duration.into() }.into());
     for hit in 0..draw.range(2, 8) as usize {
-        at += draw.log_time(Span::millis(4).0, timeout * 4);
+        at += draw.log_uniform_nanos(Span::millis(4).0, timeout * 4);
         if at >= run {
             break;
         }
@@ -46,7 +46,7 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
                 act(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
             }
         }
-        let restart_after = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
+        let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
         act(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
     }
 }
@@ -57,7 +57,7 @@ fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let mut index = 0;
     for _ in 0..draw.range(1, 6) {
-        index += draw.log(1, 32);
+        index += draw.log_uniform(1, 32);
         let mut act = |delay: u64, action: Action| {
             let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Span(delay));
             let trigger =
@@ -66,8 +66,11 @@ fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
         };
         let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Zero]);
         act(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
-        let restart_after = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
-        act(draw.log_time(1_000, 100_000), Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into());
+        let restart_after = Some(Span(draw.log_uniform_nanos(50_000, Span::millis(20).0)));
+        act(
+            draw.log_uniform_nanos(1_000, 100_000),
+            Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into(),
+        );
     }
 }
 
@@ -78,7 +81,7 @@ mod tests {
 
     #[test]
     fn damage_moves_on_to_other_members() {
-        check_situations(moving_damage, &[(Mark::RepairedCopyCounts, 8)]);
+        check_situations(moving_damage, &[(Mark::ReliesOnRepairedCopy, 8)]);
     }
 
     #[test]

@@ -8,8 +8,8 @@ use super::{
 use crate::scenario::{
     Action, ClientId, Cluster, FaultDuration, Flap, Target,
     faults::{
-        Blocked, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump, Miscount, Outbid, Pause,
-        PauseClient, Power, Ppm, Round, Shift, Skew, Slow, SlowDown, Stop, Transfer,
+        Blocked, Component, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump, Miscount,
+        Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
     },
 };
 use iosdb_core::{NodeId, Span, Time};
@@ -32,8 +32,8 @@ pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
 }
 
 fn crashes(random: &mut RandomFaults<'_>) {
-    for (wanted, power) in [(random.kinds.processes, false), (random.kinds.power, true)] {
-        random.some(wanted, 4, |draw, cluster, duration| crash(draw, cluster, Power(power), duration));
+    for (is_enabled, power) in [(random.kinds.processes, false), (random.kinds.power, true)] {
+        random.add_several(is_enabled, 4, |draw, cluster, duration| crash(draw, cluster, Power(power), duration));
     }
 }
 
@@ -45,56 +45,57 @@ fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Ac
     if draw.one_in(6) {
         CrashAll { power, restart_after: duration.or(Some(Span::millis(50))) }.into()
     } else if draw.one_in(4) {
-        Stop { node: if draw.coin() { Target::Leader } else { draw.node(nodes) }, restart_after: duration }.into()
+        Stop { node: if draw.coin() { Target::Leader } else { draw.fault_target(nodes) }, restart_after: duration }
+            .into()
     } else if draw.one_in(6) {
         let to = draw.coin().then(|| NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
         Transfer { node: Target::Leader, to }.into()
     } else {
-        Crash { node: draw.node(nodes), power, restart_after: duration }.into()
+        Crash { node: draw.fault_target(nodes), power, restart_after: duration }.into()
     }
 }
 
 fn pauses(random: &mut RandomFaults<'_>) {
-    random.some(random.kinds.pauses, 4, |draw, cluster, duration| {
-        Pause { node: draw.node(cluster.nodes), lasting: Some(duration).into() }.into()
+    random.add_several(random.kinds.pauses, 4, |draw, cluster, duration| {
+        Pause { node: draw.fault_target(cluster.nodes), fault_duration: Some(duration).into() }.into()
     });
 }
 
 fn partitions(random: &mut RandomFaults<'_>) {
-    let wanted = random.kinds.partitions && random.scenario.cluster.nodes > 1;
-    random.some(wanted, 4, |draw, cluster, duration| partition(draw, cluster.nodes, duration));
+    let is_enabled = random.kinds.partitions && random.scenario.cluster.nodes > 1;
+    random.add_several(is_enabled, 4, |draw, cluster, duration| partition(draw, cluster.nodes, duration));
 }
 
 fn clogs(random: &mut RandomFaults<'_>) {
-    let wanted = random.kinds.clogs && random.scenario.cluster.nodes > 1;
-    random.some(wanted, 4, clog);
+    let is_enabled = random.kinds.clogs && random.scenario.cluster.nodes > 1;
+    random.add_several(is_enabled, 4, clog);
 }
 
 fn slowdowns(random: &mut RandomFaults<'_>) {
-    random.some(random.kinds.slow, 3, |draw, cluster, duration| {
-        let node = draw.node(cluster.nodes);
-        let what = if draw.coin() { Slow::Disk } else { Slow::Links };
-        let by = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
-        SlowDown { node, what, by, lasting: Some(duration).into() }.into()
+    random.add_several(random.kinds.slow, 3, |draw, cluster, duration| {
+        let node = draw.fault_target(cluster.nodes);
+        let what = if draw.coin() { Component::Disk } else { Component::Links };
+        let by = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
+        SlowDown { node, what, by, fault_duration: Some(duration).into() }.into()
     });
 }
 
 fn disk_errors(random: &mut RandomFaults<'_>) {
     // At most two errors: three failed reads of one block would damage a snapshot and exceed the fault budget.
-    random.some(random.kinds.disk_errors, 2, |draw, cluster, duration| {
-        FailDisk { node: draw.node(cluster.nodes), restart_after: Some(duration) }.into()
+    random.add_several(random.kinds.disk_errors, 2, |draw, cluster, duration| {
+        FailDisk { node: draw.fault_target(cluster.nodes), restart_after: Some(duration) }.into()
     });
 }
 
 fn full_disks(random: &mut RandomFaults<'_>) {
-    random.some(random.kinds.full_disks, 3, |draw, cluster, duration| {
-        let node = draw.node(cluster.nodes);
-        FillDisk { node, blocked: Blocked(draw.coin()), lasting: Some(duration).into() }.into()
+    random.add_several(random.kinds.full_disks, 3, |draw, cluster, duration| {
+        let node = draw.fault_target(cluster.nodes);
+        FillDisk { node, blocked: Blocked(draw.coin()), fault_duration: Some(duration).into() }.into()
     });
 }
 
 fn skews(random: &mut RandomFaults<'_>) {
-    random.some(random.kinds.clocks, 2, |draw, cluster, _| {
+    random.add_several(random.kinds.clocks, 2, |draw, cluster, _| {
         let node = Target::Node(NodeId(draw.range(0, u64::from(cluster.nodes) - 1) as u8));
         Skew { node, ppm: Ppm(draw.range(0, 1000) as i32 - 500) }.into()
     });
@@ -102,10 +103,10 @@ fn skews(random: &mut RandomFaults<'_>) {
 
 /// Pauses, disconnects or crashes clients.
 fn client_faults(random: &mut RandomFaults<'_>) {
-    random.some(random.kinds.clients, 4, |draw, cluster, duration| {
+    random.add_several(random.kinds.clients, 4, |draw, cluster, duration| {
         let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
         match draw.range(0, 2) {
-            0 => PauseClient { client, lasting: Some(duration).into() }.into(),
+            0 => PauseClient { client, fault_duration: Some(duration).into() }.into(),
             1 => Disconnect { client }.into(),
             _ => CrashClient { client }.into(),
         }
@@ -121,24 +122,25 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
     let (run, nodes) = (random.scenario.run.0, random.scenario.cluster.nodes);
     for _ in 0..random.draw.range(1, 3) {
         let draw = &mut *random.draw;
-        let at = Time(draw.time(0, run * 9 / 10));
+        let at = Time(draw.uniform_nanos(0, run * 9 / 10));
         let node = Target::Node(NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
-        let forward_shift = Shift { backward: false, by: Span(draw.log_time(Span::millis(1).0, Span::secs(20).0)) };
-        let distance = Span(draw.log_time(Span::millis(1).0, run / 2));
-        let hold = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
-        let backward = |by, lasting| Jump { node, by: Shift { backward: true, by }, lasting };
+        let forward_shift =
+            Shift { backward: false, by: Span(draw.log_uniform_nanos(Span::millis(1).0, Span::secs(20).0)) };
+        let distance = Span(draw.log_uniform_nanos(Span::millis(1).0, run / 2));
+        let hold = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(200).0));
+        let backward = |by, fault_duration| Jump { node, by: Shift { backward: true, by }, fault_duration };
         let jump = match draw.range(0, 5) {
-            0..=1 => Jump { node, by: forward_shift, lasting: FaultDuration::default() },
+            0..=1 => Jump { node, by: forward_shift, fault_duration: FaultDuration::default() },
             2..=3 => backward(distance, draw.coin().then_some(hold).into()),
             4 => {
-                let times = draw.log(2, 16) as u32;
-                let flap = Flap { times, gap: Span(draw.log_time(Span::millis(1).0, hold.0)) };
-                let lasting = FaultDuration { time: Some(hold), flap: Some(flap) };
-                Jump { node, by: Shift { backward: draw.coin(), by: distance }, lasting }
+                let times = draw.log_uniform(2, 16) as u32;
+                let flap = Flap { times, gap: Span(draw.log_uniform_nanos(Span::millis(1).0, hold.0)) };
+                let fault_duration = FaultDuration { time: Some(hold), flap: Some(flap) };
+                Jump { node, by: Shift { backward: draw.coin(), by: distance }, fault_duration }
             }
             _ => {
-                random.add(at, Pause { node, lasting: Some(hold).into() });
-                Jump { node, by: forward_shift, lasting: FaultDuration::default() }
+                random.add(at, Pause { node, fault_duration: Some(hold).into() });
+                Jump { node, by: forward_shift, fault_duration: FaultDuration::default() }
             }
         };
         random.add(at, jump);
@@ -146,17 +148,17 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
 }
 
 fn inspections(random: &mut RandomFaults<'_>) {
-    let wanted = random.draw.one_in(4);
-    random.some(wanted, 3, |draw, cluster, _| Inspect { node: draw.node(cluster.nodes) }.into());
+    let is_enabled = random.draw.one_in(4);
+    random.add_several(is_enabled, 3, |draw, cluster, _| Inspect { node: draw.fault_target(cluster.nodes) }.into());
 }
 
 /// Makes a member report wrong state hashes. The fault lasts until the member heals, because members compare their
 /// states only at every 64th index.
 fn wrong_hashes(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(6) {
-        let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
-        let node = random.draw.node(random.scenario.cluster.nodes);
-        random.add(at, Miscount { node, lasting: FaultDuration::default() });
+        let at = Time(random.draw.uniform_nanos(0, random.scenario.run.0 / 2));
+        let node = random.draw.fault_target(random.scenario.cluster.nodes);
+        random.add(at, Miscount { node, fault_duration: FaultDuration::default() });
     }
 }
 
@@ -164,7 +166,7 @@ fn wrong_hashes(random: &mut RandomFaults<'_>) {
 fn high_views(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(8) {
         let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);
-        let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
+        let at = Time(random.draw.uniform_nanos(0, random.scenario.run.0 / 2));
         let round = Round((1 << bits) - random.draw.range(1, 3));
         random.add(at, Outbid { round });
     }

@@ -5,7 +5,7 @@
 //! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
 //! faults, such as an unset timer or a forgotten client, then show up as an outage.
 
-use super::draw::{Draw, two_digits};
+use super::draw::{Draw, round_to_two_digits};
 use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
     faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
@@ -17,7 +17,7 @@ const RUN_TIMEOUTS_MIN: u64 = 32;
 
 /// Keeps faults away from the stable members, if the quorum system permits the other members to fail.
 pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
-    let non_stable = outsiders(draw, scenario);
+    let non_stable = non_stable_members(draw, scenario);
     if non_stable.is_empty() {
         return;
     }
@@ -30,14 +30,14 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     // Clients spread their operations over the whole run.
     let clients = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
     let pace = run * clients / u64::from(scenario.workload.ops) * 3 / 2;
-    scenario.workload.think = (Span::ZERO, Span(two_digits(pace.max(1))));
+    scenario.workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(1))));
 
-    let targets_outsider =
+    let targets_non_stable =
         |action: &Action| matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node));
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
         // `Miscount` lasts until the member heals, so it is removed even if it begins early.
-        targets_outsider(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
+        targets_non_stable(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
@@ -48,14 +48,17 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         act(healed_at, Restart { node: Target::Node(node) }.into());
     }
     for _ in 0..draw.range(2, 12) {
-        let node = non_stable.iter().nth(draw.range(0, non_stable.len() as u64 - 1) as usize).expect("there is one");
-        let (at, node) = (draw.time(healed_at, run), Target::Node(node));
-        let duration = Some(Span(draw.log_time(timeout.0 / 8, timeout.0 * 4)));
+        let node = non_stable
+            .iter()
+            .nth(draw.range(0, non_stable.len() as u64 - 1) as usize)
+            .expect("the position is within the set");
+        let (at, node) = (draw.uniform_nanos(healed_at, run), Target::Node(node));
+        let duration = Some(Span(draw.log_uniform_nanos(timeout.0 / 8, timeout.0 * 4)));
         act(
             at,
             match draw.range(0, 2) {
-                0 => Isolate { node, lasting: duration.into() }.into(),
-                1 => Pause { node, lasting: duration.into() }.into(),
+                0 => Isolate { node, fault_duration: duration.into() }.into(),
+                1 => Pause { node, fault_duration: duration.into() }.into(),
                 _ => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
             },
         );
@@ -63,7 +66,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// A set of members that can all fail, because the remaining members contain a quorum of each phase.
-fn outsiders(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
+fn non_stable_members(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     let first = draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
@@ -84,6 +87,6 @@ mod tests {
 
     #[test]
     fn stable_members_serve_while_others_fail() {
-        check_situations(spared_core, &[(Mark::ServedBesideFaults, 12)]);
+        check_situations(spared_core, &[(Mark::ServedDuringFaults, 12)]);
     }
 }

@@ -82,20 +82,20 @@ impl Epochs {
     }
 
     /// The range of the last epoch.
-    pub fn latest(&self) -> &EpochRange {
+    pub fn last_range(&self) -> &EpochRange {
         self.ranges.last().expect("there is always one")
     }
 
     /// The range of an epoch that a member refers to.
-    pub fn of(&self, epoch: Epoch) -> Result<&EpochRange, Finding> {
+    pub fn range_of(&self, epoch: Epoch) -> Result<&EpochRange, Finding> {
         let found = self.ranges.get(epoch.0 as usize);
-        found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is named, and no change to it is chosen")))
+        found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is used, but no change to it is chosen")))
     }
 
     /// The range of an epoch in which a member proposes or accepts a batch. It is a violation if the range does not
     /// contain `index`.
-    pub fn at(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, Finding> {
-        let epoch_range = self.of(epoch)?;
+    pub fn checked_range(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, Finding> {
+        let epoch_range = self.range_of(epoch)?;
         if index >= epoch_range.first && epoch_range.last.is_none_or(|last| index <= last) {
             return Ok(epoch_range);
         }

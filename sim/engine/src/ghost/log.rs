@@ -149,7 +149,7 @@ impl Log {
         digest: Digest,
         may_accept_in: impl Fn(View) -> NodeSet,
     ) -> Result<(), Finding> {
-        let epoch_range = self.epochs.at(view.epoch(), index)?;
+        let epoch_range = self.epochs.checked_range(view.epoch(), index)?;
         let limit = self.prefix.plus(epoch_range.draft.window);
         if index > limit {
             let prefix = self.prefix;
@@ -160,7 +160,7 @@ impl Log {
         }
         self.record_proposal(view, index, digest)?;
         let position = self.position(index);
-        let quorums = &self.epochs.of(view.epoch())?.quorums;
+        let quorums = &self.epochs.range_of(view.epoch())?.quorums;
         let slot = &mut self.slots[position];
         if slot.first_proposed.iter().all(|(batch, _)| *batch != digest) {
             slot.first_proposed.push((digest, now));
@@ -194,12 +194,12 @@ impl Log {
         if first == digest {
             return Ok(());
         }
-        Err((Oracle::Exclusivity, format!("{index} is to carry {digest}; it has carried {first} of other clients")))
+        Err((Oracle::Exclusivity, format!("client batch {digest} is sent for {index}; earlier it was {first}")))
     }
 
     /// Records that `node` holds this acceptance durably. Returns whether the acceptance is new.
     pub fn accept(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<bool, Finding> {
-        self.epochs.at(view.epoch(), index)?;
+        self.epochs.checked_range(view.epoch(), index)?;
         let proposal = self.proposal(view, index, digest)?;
         if proposal.is_held_by(node) {
             return Ok(false);
@@ -207,7 +207,7 @@ impl Log {
         proposal.forgotten.remove(node);
         proposal.accepted.insert(node);
         let accepted = proposal.accepted;
-        if self.epochs.of(view.epoch())?.quorums.phase2(accepted) {
+        if self.epochs.range_of(view.epoch())?.quorums.phase2(accepted) {
             self.choose(view, index, digest)?;
         }
         Ok(true)
@@ -226,7 +226,7 @@ impl Log {
     }
 
     /// Records that `node` has lost every acceptance. Chosen batches stay chosen.
-    pub fn lose(&mut self, node: NodeId) {
+    pub fn forget_all(&mut self, node: NodeId) {
         for proposal in self.slots.iter_mut().flat_map(|slot| &mut slot.proposals) {
             if proposal.accepted.contains(node) {
                 proposal.forgotten.insert(node);
@@ -290,7 +290,7 @@ impl Log {
             if proposal.digest != digest {
                 return Err((
                     Oracle::Proposal,
-                    format!("{index}: {view} stands for {digest} here and for {} elsewhere", proposal.digest),
+                    format!("{index}: {view} proposes {digest} here and {} elsewhere", proposal.digest),
                 ));
             }
             return Ok(proposal);
@@ -313,7 +313,7 @@ impl Log {
     fn slot_mut(&mut self, index: Index) -> Result<&mut Slot, Finding> {
         if index <= self.base || index > self.prefix.plus(WINDOW_MAX) {
             let prefix = self.prefix;
-            return Err((Oracle::Window, format!("{index} is named while the chosen prefix ends at {prefix}")));
+            return Err((Oracle::Window, format!("{index} is used while the chosen prefix ends at {prefix}")));
         }
         let position = self.position(index);
         if self.slots.len() <= position {

@@ -65,7 +65,7 @@ impl Ghost {
     /// accepted.
     pub(super) fn check_log_complete(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), Finding> {
         if self.losses.is_incomplete(node) {
-            return Err((oracle, format!("{node} {action} although it has lost records that it cannot name")));
+            return Err((oracle, format!("{node} {action} although it has lost records that it cannot identify")));
         }
         Ok(())
     }

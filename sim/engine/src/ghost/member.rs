@@ -24,21 +24,21 @@ pub struct MemberModel {
     /// The index up to which a durable snapshot covers everything.
     pub snapshot: Index,
     /// The highest commit index in a durable record.
-    pub recorded: Index,
+    pub recorded_commit_index: Index,
     /// The highest index of a durable acceptance.
     pub accepted: Index,
     /// The disk id that the member has announced.
     pub nonce: Option<DiskNonce>,
     /// Whether that disk joined an already running cluster. Such a disk votes only once a configuration change
     /// makes it a voter.
-    pub joined: bool,
+    pub has_joined: bool,
     /// The highest view whose promise is implied by a message that the member has sent. From then on the member must
     /// accept nothing in lower views.
     pub promise_sent: View,
     /// For each reader and epoch: the number of the event at which the latest answer to its `HighWaterAsk` was sent.
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
-    pub followed: BTreeMap<NodeId, (View, u64)>,
+    pub heartbeat_acks: BTreeMap<NodeId, (View, u64)>,
     /// The highest request number sent to a peer by any incarnation on this disk.
     request_number: u64,
     /// The highest request number used by the disks that this disk has replaced. Responses to their requests may still
@@ -57,7 +57,7 @@ pub struct MemberModel {
 #[derive(Clone, Debug, Default)]
 pub struct Volatile {
     /// The number of starts; zero before the first.
-    pub number: u64,
+    pub start_count: u64,
     /// The promise held in memory.
     pub promised: Option<View>,
     /// The promises of this incarnation with the event at which each was made, starting with the one found on disk. A
@@ -69,12 +69,12 @@ pub struct Volatile {
     /// The last executed request: index and position.
     pub executed: (Index, u32),
     /// The last view that the member led.
-    pub led: Option<View>,
+    pub last_led_view: Option<View>,
     /// The event at which the member last relied on a lease.
-    pub leased: Option<u64>,
+    pub lease_used_at: Option<u64>,
     /// Reads that arrived before this event were confirmed in an earlier view that the member led. Their answers may be
     /// sent late, because an answer waits until its client has read earlier answers.
-    pub confirmed: u64,
+    pub reads_confirmed_before: u64,
     /// All reads that arrived before this event are covered by the latest read index from a leader.
     pub read_index_received: u64,
     /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
@@ -111,7 +111,7 @@ impl Volatile {
     /// Records the refusal of a read. If the client has retried the read, the latest copy is removed, because an
     /// earlier copy may still be answered. If the copies have different modes, it is unknown which one was refused, and
     /// nothing is removed.
-    pub fn refuse(&mut self, connection: ConnectionId, tag: u64) {
+    pub fn refuse_read(&mut self, connection: ConnectionId, tag: u64) {
         let waiting = self.pending_reads(connection, tag);
         if let Some(last) = waiting.last().filter(|last| waiting.iter().all(|read| read.mode == last.mode)) {
             self.reads.remove(&(connection, tag, last.at));
@@ -125,7 +125,7 @@ impl Volatile {
     }
 
     /// Removes a read that has been answered.
-    pub fn answer(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
+    pub fn answer_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
         self.reads.remove(&(connection, tag, read.at));
     }
 }
@@ -154,13 +154,13 @@ impl MemberModel {
             own_view_promised: View::ZERO,
             incarnation: Incarnation::default(),
             snapshot: Index::ZERO,
-            recorded: Index::ZERO,
+            recorded_commit_index: Index::ZERO,
             accepted: Index::ZERO,
             nonce: None,
-            joined: false,
+            has_joined: false,
             promise_sent: View::ZERO,
             high_water_sent: BTreeMap::new(),
-            followed: BTreeMap::new(),
+            heartbeat_acks: BTreeMap::new(),
             request_number: 0,
             inherited_request_number: None,
             base: Index::ZERO,
@@ -175,16 +175,16 @@ impl MemberModel {
     }
 
     /// The state after an empty disk replaces this one. Messages that the old disk has sent still count.
-    pub fn successor(&self) -> Self {
-        let Self { node, promised_ever, base, ref high_water_sent, ref followed, .. } = *self;
-        let (high_water_sent, followed) = (high_water_sent.clone(), followed.clone());
+    pub fn with_new_disk(&self) -> Self {
+        let Self { node, promised_ever, base, ref high_water_sent, ref heartbeat_acks, .. } = *self;
+        let (high_water_sent, heartbeat_acks) = (high_water_sent.clone(), heartbeat_acks.clone());
         let inherited_request_number = self.inherited_request_number.max(Some(self.request_number));
         Self {
             promised_ever,
             base,
-            joined: true,
+            has_joined: true,
             high_water_sent,
-            followed,
+            heartbeat_acks,
             inherited_request_number,
             ..Self::new(node)
         }
@@ -198,7 +198,7 @@ impl MemberModel {
             None => Ok(()),
             Some(highest) => Err((
                 Oracle::Epoch,
-                format!("{} asks question {number}; a disk that it replaces has asked up to {highest}", self.node),
+                format!("{} sends request {number}; a disk that it replaces has used up to {highest}", self.node),
             )),
         }
     }
@@ -208,7 +208,7 @@ impl MemberModel {
     }
 
     /// Records that an identity record became durable.
-    pub fn identify(&mut self, promised: View, incarnation: Incarnation) {
+    pub fn record_identity(&mut self, promised: View, incarnation: Incarnation) {
         self.promised = self.promised.max(promised);
         self.promised_ever = self.promised_ever.max(promised);
         if promised.node == self.node {
@@ -219,8 +219,8 @@ impl MemberModel {
 
     /// Sets the durable state back to `before`. The model still remembers the messages sent since then.
     pub fn forget(&mut self, before: MemberModel) {
-        let MemberModel { promised, snapshot, recorded, accepted, promise_sent, committed, .. } = before;
-        (self.promised, self.snapshot, self.recorded) = (promised, snapshot, recorded);
+        let MemberModel { promised, snapshot, recorded_commit_index, accepted, promise_sent, committed, .. } = before;
+        (self.promised, self.snapshot, self.recorded_commit_index) = (promised, snapshot, recorded_commit_index);
         (self.accepted, self.promise_sent, self.committed) = (accepted, promise_sent, committed);
     }
 
@@ -248,9 +248,13 @@ impl MemberModel {
     /// Records the start of a new incarnation, and checks its promise and number against the durable ones.
     pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), Finding> {
         let node = self.node;
-        let number = self.volatile.number + 1;
-        self.volatile =
-            Volatile { number, promised: Some(promised), promises: vec![(promised, event)], ..Volatile::default() };
+        let start_count = self.volatile.start_count + 1;
+        self.volatile = Volatile {
+            start_count,
+            promised: Some(promised),
+            promises: vec![(promised, event)],
+            ..Volatile::default()
+        };
         if promised < self.promised {
             let durable = self.promised;
             return Err((Oracle::Promise, format!("{node} opens with promise {promised}; {durable} was durable")));
@@ -279,7 +283,7 @@ impl MemberModel {
         }
     }
 
-    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` names the message.
+    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` is its kind.
     pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), Finding> {
         if view > self.promised {
             let (node, durable) = (self.node, self.promised);

@@ -13,7 +13,7 @@ use iosdb_core::{
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size in bytes of the header before the commands of a client batch.
-const BATCH_HEAD: usize = 13;
+const BATCH_HEADER_BYTES: usize = 13;
 
 /// Higher than every view.
 pub(super) const VIEW_MAX: View = View { round: u64::MAX, node: NodeId(u8::MAX) };
@@ -25,9 +25,9 @@ pub(super) struct ReportScope {
     /// The first index that is not covered.
     pub(super) to: Index,
     /// Only acceptances in views below this one must be reported.
-    pub(super) below: View,
+    pub(super) below_view: View,
     /// Only commit records that were durable at this event number must be reported.
-    pub(super) until: u64,
+    pub(super) until_event: u64,
     /// If true, entries that are missing or not marked as certain count as unknown.
     pub(super) loss: bool,
 }
@@ -35,7 +35,7 @@ pub(super) struct ReportScope {
 impl Ghost {
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     pub(super) fn check_message(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Result<(), Finding> {
-        self.events += 1;
+        self.event_count += 1;
         if to.contains(node) {
             return Err((Oracle::Bounds, format!("{node} sends to itself")));
         }
@@ -64,7 +64,7 @@ impl Ghost {
                 self.check_incarnation(node, *incarnation)?;
                 self.check_promise_durable(node, *view, "Accepted")
             }
-            PeerMessage::Chosen { index, digest, .. } => self.check_chosen(node, "tells", *index, *digest),
+            PeerMessage::Chosen { index, digest, .. } => self.check_chosen(node, "announces", *index, *digest),
             PeerMessage::Heartbeat { view, commit_index, .. } => {
                 self.check_view_owner(node, *view, "sends heartbeats of")?;
                 self.check_promise_durable(node, *view, "Heartbeat")?;
@@ -73,14 +73,12 @@ impl Ghost {
             PeerMessage::Entries { leading, entries, .. } => {
                 entries
                     .iter()
-                    .try_for_each(|(index, batch)| self.check_chosen(node, "hands out", *index, batch.digest()))?;
+                    .try_for_each(|(index, batch)| self.check_chosen(node, "sends", *index, batch.digest()))?;
                 leading
                     .as_deref()
                     .map_or(Ok(()), |(_, commit_index)| self.check_commit_index(node, "Entries", *commit_index))
             }
-            PeerMessage::Diverged { index, state_hash } => {
-                self.check_state_hash(node, "vouches for", *index, *state_hash)
-            }
+            PeerMessage::Diverged { index, state_hash } => self.check_state_hash(node, "claims", *index, *state_hash),
             PeerMessage::HeartbeatAck { view, checkpoint, .. } => {
                 self.check_heartbeat_ack(node, *view, checkpoint.as_deref().copied())
             }
@@ -119,7 +117,10 @@ impl Ghost {
         match message {
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
                 if *coordinator != node {
-                    return Err((Oracle::Leadership, format!("{node} sends an Accept that {coordinator} shall count")));
+                    return Err((
+                        Oracle::Leadership,
+                        format!("{node} sends an Accept whose coordinator is {coordinator}"),
+                    ));
                 }
                 self.check_commit_index(node, "Accept", *commit_index)?;
                 self.check_proposed_batch(node, *view, *index, batch)?;
@@ -141,7 +142,7 @@ impl Ghost {
                 self.check_proposed_batch(node, *view, *index, batch)?;
                 self.check_promise_durable(node, *view, "Delegate")
             }
-            other => unreachable!("{other} is no proposal"),
+            other => unreachable!("{other} is not a proposal"),
         }
     }
 
@@ -163,10 +164,10 @@ impl Ghost {
         view: View,
         checkpoint: Option<(Index, u64)>,
     ) -> Result<(), Finding> {
-        let at = self.events;
-        self.member(node).followed.insert(view.node, (view, at));
-        if self.log.epochs().of(view.epoch())?.lease().is_some() {
-            self.granted.insert((node, view.node), (view, self.now));
+        let at = self.event_count;
+        self.member(node).heartbeat_acks.insert(view.node, (view, at));
+        if self.log.epochs().range_of(view.epoch())?.lease().is_some() {
+            self.lease_grants.insert((node, view.node), (view, self.now));
         }
         if let Some((index, state_hash)) = checkpoint {
             self.check_state_hash(node, "reports", index, state_hash)?;
@@ -189,7 +190,7 @@ impl Ghost {
         if nonce != hello.nonce {
             return Err((
                 Oracle::Leadership,
-                format!("{node} says it runs on disk {}, before on {nonce}", hello.nonce),
+                format!("{node} reports disk {}, but earlier reported {nonce}", hello.nonce),
             ));
         }
         Ok(())
@@ -200,7 +201,7 @@ impl Ghost {
         self.check_commit_index(node, "Promise", promise.commit_index)?;
         self.checks.count(Oracle::Recovery);
         if !promise.loss {
-            self.check_log_complete(node, Oracle::Recovery, "promises that it tells everything")?;
+            self.check_log_complete(node, Oracle::Recovery, "promises with a complete log")?;
         }
         let reported = promise.entries.iter().map(|entry| ReportedEntry {
             index: entry.index,
@@ -213,8 +214,8 @@ impl Ghost {
         // Entries up to the commit index need not be reported one by one. Acceptances in the promised view or above
         // were made after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
-        let until = self.member(node).volatile.promised_at(promise.view);
-        let scope = ReportScope { from, to: promise.to, below: promise.view, until, loss: promise.loss };
+        let until_event = self.member(node).volatile.promised_at(promise.view);
+        let scope = ReportScope { from, to: promise.to, below_view: promise.view, until_event, loss: promise.loss };
         self.check_reported_entries(node, scope, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
@@ -240,12 +241,15 @@ impl Ghost {
         for index in (scope.from.max(self.log.first()).0..end.0).map(Index) {
             while reported.next_if(|entry| entry.index < index).is_some() {}
             let entry = reported.next_if(|entry| entry.index == index);
-            let accepted = self.log.accepted(node, index, scope.below);
-            let committed = self.members[usize::from(node.0)].committed_by(index, scope.until);
-            let held = DurableEntry { accepted, committed };
-            if !held.agrees_with(entry, scope.loss) {
+            let accepted = self.log.accepted(node, index, scope.below_view);
+            let committed = self.members[usize::from(node.0)].committed_by(index, scope.until_event);
+            let durable = DurableEntry { accepted, committed };
+            if !durable.agrees_with(entry, scope.loss) {
                 let reported = describe(entry);
-                return Err((Oracle::Recovery, format!("{node} {action} {index} as {reported}; durable is {held}")));
+                return Err((
+                    Oracle::Recovery,
+                    format!("{node} {action} {index} as {reported}; its disk has {durable}"),
+                ));
             }
         }
         Ok(())
@@ -259,12 +263,12 @@ impl Ghost {
         high: Index,
         commit_index: Index,
     ) -> Result<(), Finding> {
-        let at = self.events;
+        let at = self.event_count;
         self.member(node).high_water_sent.extend(to.iter().map(|reader| ((reader, epoch), at)));
-        if !self.votes(node, epoch)? {
+        if !self.is_voter(node, epoch)? {
             return Err((Oracle::Epoch, format!("{node} answers a quorum read, and has no vote in epoch {epoch}")));
         }
-        self.check_log_complete(node, Oracle::Read, "says how far its log goes")?;
+        self.check_log_complete(node, Oracle::Read, "reports its last log index")?;
         self.check_commit_index(node, "HighWater", commit_index)?;
         self.check_last_index(node, high)
     }
@@ -285,10 +289,10 @@ impl Ghost {
     /// final.
     fn check_change_answer(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
         self.checks.count(Oracle::Proposal);
-        if to.difference(self.rejected).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
+        if to.difference(self.rejected_members).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
             return Ok(());
         }
-        Err((Oracle::Proposal, format!("{node} answers a change that {to} has forwarded for the second time")))
+        Err((Oracle::Proposal, format!("{node} answers a change for the second time; {to} forwarded it")))
     }
 
     fn check_batch_size(&mut self, node: NodeId, batch: &Batch) -> Result<(), Finding> {
@@ -296,7 +300,7 @@ impl Ghost {
         self.check_bound(node, "batch", commands, self.options.max_batch)?;
         let bytes = batch.bytes().len().saturating_sub(commands.saturating_mul(REQUEST_OVERHEAD));
         // A single request above the limit gets a batch of its own.
-        let limit = if commands > 1 { self.options.max_batch_bytes + BATCH_HEAD } else { usize::MAX };
+        let limit = if commands > 1 { self.options.max_batch_bytes + BATCH_HEADER_BYTES } else { usize::MAX };
         self.check_bound(node, "batch bytes", bytes, limit)
     }
 
@@ -319,7 +323,7 @@ impl Ghost {
         match response {
             ClientResponse::Read { tag, .. } => self.check_read(node, connection, *tag),
             ClientResponse::Refused { request: RequestKey::Tag(tag), .. } => {
-                self.member(node).volatile.refuse(connection, *tag);
+                self.member(node).volatile.refuse_read(connection, *tag);
                 Ok(())
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
@@ -344,7 +348,7 @@ impl Ghost {
                 self.check_reply_executed(node, index)
             }
             ClientResponse::Registered { session, .. } => {
-                self.check_reply_executed(node, self.stamps.registered(*session))
+                self.check_reply_executed(node, self.stamps.registration_index(*session))
             }
             _ => Ok(()),
         }
@@ -370,12 +374,12 @@ impl Ghost {
                     .or_else(|error| self.check_read_index_read(node, read).map_err(|_| error)),
             };
             if result.is_ok() {
-                self.member(node).volatile.answer(connection, tag, read);
+                self.member(node).volatile.answer_read(connection, tag, read);
                 return Ok(());
             }
             last_failure = Some(result);
         }
-        let unrequested = || (Oracle::Read, format!("{node} answers read {tag} of {connection}, which nobody asked"));
+        let unrequested = || (Oracle::Read, format!("{node} answers read {tag} of {connection}, which nobody sent"));
         last_failure.unwrap_or_else(|| Err(unrequested()))
     }
 
@@ -399,7 +403,7 @@ impl Ghost {
         self.check_read_is_current(node, read)?;
         let mut reported = NodeSet::EMPTY;
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
-            let epoch_range = self.log.epochs().of(epoch)?;
+            let epoch_range = self.log.epochs().range_of(epoch)?;
             // A reader that holds the last entry of an epoch waits for the end of that epoch. The next epoch may be
             // active by then, so a quorum of the old epoch proves nothing.
             if epoch_range.last.is_some_and(|last| read.accepted >= last) {
@@ -409,56 +413,56 @@ impl Ghost {
                 let at = self.members[usize::from(id.0)].high_water_sent.get(&(node, epoch));
                 *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > read.at)
             };
-            reported = self.everyone.iter().filter(has_reported).collect();
+            reported = self.machines.iter().filter(has_reported).collect();
             if epoch_range.quorums.phase1(reported) {
                 return Ok(());
             }
         }
-        Err((Oracle::Read, format!("{node} answers a participant read; only {reported} told how far their logs go")))
+        Err((Oracle::Read, format!("{node} answers a participant read; only {reported} reported their last index")))
     }
 
     /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. It was still the
     /// leader when the read arrived if a phase 2 quorum acknowledged it afterwards, or if it held a lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
-        let Some(view) = self.members[usize::from(node.0)].volatile.led else {
+        let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
         };
-        let Volatile { leased, confirmed, .. } = &self.members[usize::from(node.0)].volatile;
-        if leased.is_some_and(|at| at >= read.at) || read.at < *confirmed {
+        let Volatile { lease_used_at, reads_confirmed_before, .. } = &self.members[usize::from(node.0)].volatile;
+        if lease_used_at.is_some_and(|at| at >= read.at) || read.at < *reads_confirmed_before {
             return Ok(());
         }
         let follows = |id: &NodeId| {
-            let last = self.members[usize::from(id.0)].followed.get(&node);
+            let last = self.members[usize::from(id.0)].heartbeat_acks.get(&node);
             *id == node || last.is_some_and(|(followed, at)| *followed == view && *at > read.at)
         };
-        let followers: NodeSet = self.everyone.iter().filter(follows).collect();
-        if self.log.epochs().of(view.epoch())?.quorums.phase2(followers) {
+        let followers: NodeSet = self.machines.iter().filter(follows).collect();
+        if self.log.epochs().range_of(view.epoch())?.quorums.phase2(followers) {
             return Ok(());
         }
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
     /// The highest event number since which (inclusive) a whole phase 2 quorum has acknowledged `node` in `view`.
-    pub(super) fn last_followed(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
-        let followed = |id: &NodeId| match self.members[usize::from(id.0)].followed.get(&node) {
-            _ if *id == node => Some(self.events),
+    pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
+        let followed = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
+            _ if *id == node => Some(self.event_count),
             Some((followed, at)) if *followed == view => Some(*at),
             _ => None,
         };
-        let quorums = &self.log.epochs().of(view.epoch())?.quorums;
-        let acks: Vec<(NodeId, u64)> = self.everyone.iter().filter_map(|id| Some((id, followed(&id)?))).collect();
+        let quorums = &self.log.epochs().range_of(view.epoch())?.quorums;
+        let acks: Vec<(NodeId, u64)> = self.machines.iter().filter_map(|id| Some((id, followed(&id)?))).collect();
         let since = |event: u64| acks.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
         Ok(acks.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(since(*at))).max())
     }
 
     /// Before a member leads another view, records which reads were confirmed in its previous view.
     pub(super) fn record_confirmed_reads(&mut self, node: NodeId) -> Result<(), Finding> {
-        if let Some(view) = self.member(node).volatile.led
-            && let Some(event) = self.last_followed(node, view)?
+        if let Some(view) = self.member(node).volatile.last_led_view
+            && let Some(event) = self.last_quorum_ack(node, view)?
         {
             let volatile = &mut self.member(node).volatile;
-            volatile.confirmed = volatile.confirmed.max(event);
+            volatile.reads_confirmed_before = volatile.reads_confirmed_before.max(event);
         }
         Ok(())
     }
@@ -467,12 +471,12 @@ impl Ghost {
     /// phase 2 quorum last acknowledged the leader, or before the leader last relied on its lease.
     fn check_read_index(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
-        let Some(view) = self.member(node).volatile.led else {
-            return Err((Oracle::Read, format!("{node} tells {to} to read up to {index} without ever having led")));
+        let Some(view) = self.member(node).volatile.last_led_view else {
+            return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
         };
-        let leased_at = self.members[usize::from(node.0)].volatile.leased;
-        let Some(event) = self.last_followed(node, view)?.max(leased_at) else {
-            return Err((Oracle::Read, format!("{node} tells {to} to read up to {index}, and nobody follows it")));
+        let leased_at = self.members[usize::from(node.0)].volatile.lease_used_at;
+        let Some(event) = self.last_quorum_ack(node, view)?.max(leased_at) else {
+            return Err((Oracle::Read, format!("{node} sends {to} read index {index} without a quorum of followers")));
         };
         for reader in to.iter() {
             let volatile = &mut self.member(reader).volatile;
@@ -501,7 +505,7 @@ impl Ghost {
         }
         Err((
             Oracle::Commit,
-            format!("{node} answers what {index} did; it has executed up to {applied}, chosen is up to {prefix}"),
+            format!("{node} replies for {index}; it has executed up to {applied}, the chosen prefix is {prefix}"),
         ))
     }
 }

@@ -67,15 +67,15 @@ pub struct ExecutedRequest {
 #[derive(Debug)]
 pub struct Ghost {
     /// All machines, whether they are members or not.
-    everyone: NodeSet,
+    machines: NodeSet,
     options: Options,
     /// For each (follower, leader): view and time of the latest heartbeat acknowledgement that granted a lease.
-    granted: BTreeMap<(NodeId, NodeId), (View, Time)>,
+    lease_grants: BTreeMap<(NodeId, NodeId), (View, Time)>,
     /// The time of the event being checked.
     now: Time,
-    rate_ppm: u64,
+    max_drift_ppm: u64,
     /// The sum of all forward clock jumps.
-    jumped: Span,
+    total_clock_jump: Span,
     log: Log,
     members: Vec<MemberModel>,
     /// Members whose disk might roll back to an earlier state, each with that state. Such a disk lies about syncs or
@@ -83,71 +83,71 @@ pub struct Ghost {
     rollback_points: Vec<(MemberModel, Log)>,
     /// Members that run on an old copy of their disk and are therefore rejected by their peers. The ghost ignores their
     /// state and messages.
-    rejected: NodeSet,
+    rejected_members: NodeSet,
     /// For each view that had a leader: the incarnation of that leader.
-    led: BTreeMap<View, u64>,
+    leader_incarnations: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// The first durable snapshot of each index.
-    seals: BTreeMap<Index, SnapshotSeal>,
+    snapshot_seals: BTreeMap<Index, SnapshotSeal>,
     /// The highest index executed anywhere.
-    executed: Index,
+    highest_executed: Index,
     stamps: Stamps,
     losses: Losses,
     /// The forwarded changes that a leader has answered, each identified by the follower and its nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
-    events: u64,
+    event_count: u64,
     checks: Checks,
     violation: Option<Violation>,
 }
 
 impl Ghost {
-    /// The ghost of a cluster of `machines` machines with empty disks. `options` apply to every member. `rate_ppm`
-    /// is the largest rate error of any fast clock.
-    pub fn new(configuration: &Configuration, machines: u8, options: &Options, rate_ppm: u32) -> Self {
-        let everyone: NodeSet = (0..machines).map(NodeId).collect();
+    /// The ghost of a cluster of `machine_count` machines with empty disks. `options` apply to every member.
+    /// `max_drift_ppm` is the largest rate error of any fast clock.
+    pub fn new(configuration: &Configuration, machine_count: u8, options: &Options, max_drift_ppm: u32) -> Self {
+        let machines: NodeSet = (0..machine_count).map(NodeId).collect();
         Self {
             options: options.clone(),
-            granted: BTreeMap::new(),
+            lease_grants: BTreeMap::new(),
             now: Time::ZERO,
-            rate_ppm: u64::from(rate_ppm),
-            jumped: Span::ZERO,
+            max_drift_ppm: u64::from(max_drift_ppm),
+            total_clock_jump: Span::ZERO,
             log: Log::new(configuration),
-            members: everyone.iter().map(MemberModel::new).collect(),
+            members: machines.iter().map(MemberModel::new).collect(),
             rollback_points: Vec::new(),
-            rejected: NodeSet::EMPTY,
+            rejected_members: NodeSet::EMPTY,
             answered_changes: BTreeSet::new(),
-            led: BTreeMap::new(),
+            leader_incarnations: BTreeMap::new(),
             effects: BTreeMap::new(),
-            seals: BTreeMap::new(),
-            executed: Index::ZERO,
+            snapshot_seals: BTreeMap::new(),
+            highest_executed: Index::ZERO,
             stamps: Stamps::default(),
             losses: Losses::default(),
-            events: 0,
+            event_count: 0,
             checks: Checks::default(),
             violation: None,
-            everyone,
+            machines,
         }
     }
 
     /// Records that the cluster starts from a backup, which every member has in a durable snapshot.
-    pub fn begin(&mut self, base: Index, log_time: Time, state_hash: u64) {
+    pub fn begin_from_backup(&mut self, base: Index, log_time: Time, state_hash: u64) {
         self.log.begin(base, Outcome { digest: Batch::noop().digest(), log_time, state_hash });
         self.members.iter_mut().for_each(|member| member.begin(base));
-        self.executed = base;
+        self.highest_executed = base;
     }
 
     /// Records that a member has executed the entry that starts a restored cluster. Returns whether it is the first
     /// member to do so.
-    pub fn start(&mut self, index: Index, first: u64) -> bool {
-        let is_first = self.stamps.start.is_none();
-        self.stamps.start.get_or_insert((index, first));
+    pub fn record_restored_start(&mut self, index: Index, first: u64) -> bool {
+        let is_first = self.stamps.restored_start.is_none();
+        self.stamps.restored_start.get_or_insert((index, first));
         is_first
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.
-    pub fn jumped(&mut self, by: Span) {
-        self.jumped = self.jumped + by;
+    pub fn on_clock_jump(&mut self, by: Span) {
+        self.total_clock_jump = self.total_clock_jump + by;
     }
 
     /// The first violation.
@@ -177,20 +177,20 @@ impl Ghost {
 
     /// The members of the last epoch.
     pub fn last_members(&self) -> &[NodeId] {
-        &self.log.epochs().latest().draft.members
+        &self.log.epochs().last_range().draft.members
     }
 
     /// Whether the disk of `node` was a voter but has no vote in the last epoch, so that the node must eventually stop.
     pub fn is_removed(&self, node: NodeId) -> bool {
         let member = &self.members[usize::from(node.0)];
-        let has_voted = !member.joined || member.promise_sent > View::ZERO;
-        has_voted && self.votes(node, self.last_epoch()) == Ok(false)
+        let has_voted = !member.has_joined || member.promise_sent > View::ZERO;
+        has_voted && self.is_voter(node, self.last_epoch()) == Ok(false)
     }
 
     /// Checks a member that stops because it has no vote in `epoch`.
-    pub fn leaves(&mut self, now: Time, node: NodeId, epoch: Epoch) {
+    pub fn on_leave(&mut self, now: Time, node: NodeId, epoch: Epoch) {
         let result = self.check_removal(node, epoch);
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     /// Whether a batch is chosen at `index`.
@@ -205,7 +205,7 @@ impl Ghost {
     }
 
     /// The view of the latest durable acceptance of `node` at `index`.
-    pub fn accepted_last(&self, node: NodeId, index: Index) -> Option<View> {
+    pub fn last_accepted_view(&self, node: NodeId, index: Index) -> Option<View> {
         self.log.accepted(node, index, VIEW_MAX).map(|(view, _)| view)
     }
 
@@ -217,12 +217,12 @@ impl Ghost {
     }
 
     /// Whether `node` holds a durable acceptance of another batch at `index`, in a view below `view`.
-    pub fn replaces(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
+    pub fn has_accepted_other_batch(&self, node: NodeId, view: View, index: Index, digest: Digest) -> bool {
         self.log.accepted(node, index, view).is_some_and(|(_, held)| held != digest)
     }
 
     /// Whether a member has taken part in the bootstrap and its current incarnation is durable.
-    pub fn has_durable(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub fn is_incarnation_durable(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let member = &self.members[usize::from(node.0)];
         member.promised > View::ZERO && member.incarnation == incarnation
     }
@@ -251,26 +251,26 @@ impl Ghost {
     }
 
     /// Records that an empty disk replaces this member's disk. Messages that the old disk has sent still count.
-    pub fn joins(&mut self, node: NodeId) {
+    pub fn on_disk_replaced(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
-        self.rejected.remove(node);
-        self.log.lose(node);
-        let new = self.member(node).successor();
+        self.rejected_members.remove(node);
+        self.log.forget_all(node);
+        let new = self.member(node).with_new_disk();
         *self.member(node) = new;
     }
 
     /// Whether a member's disk joined the cluster after the bootstrap.
     pub fn has_joined(&self, node: NodeId) -> bool {
-        self.members[usize::from(node.0)].joined
+        self.members[usize::from(node.0)].has_joined
     }
 
     /// Records that a member now runs on an old copy of its disk, which its peers reject.
     pub fn mark_rejected(&mut self, node: NodeId) {
-        self.rejected.insert(node);
+        self.rejected_members.insert(node);
     }
 
     /// All requests that took effect anywhere, in log order.
-    pub fn order(&self) -> Vec<ExecutedRequest> {
+    pub fn execution_order(&self) -> Vec<ExecutedRequest> {
         let mut order: Vec<ExecutedRequest> = self
             .effects
             .iter()
@@ -286,41 +286,41 @@ impl Ghost {
     }
 
     /// Called when a sync that covers `fact` has succeeded, whether or not the node has been notified.
-    pub fn durable(&mut self, now: Time, node: NodeId, fact: &Fact) {
-        if self.rejected.contains(node) {
+    pub fn on_durable(&mut self, now: Time, node: NodeId, fact: &Fact) {
+        if self.rejected_members.contains(node) {
             return;
         }
-        self.events += 1;
+        self.event_count += 1;
         let result = match *fact {
             Fact::Identity(ref identity) => {
                 let result = self.check_epoch_entry(node, identity);
-                self.member(node).identify(identity.promised, identity.incarnation);
+                self.member(node).record_identity(identity.promised, identity.incarnation);
                 result
             }
             Fact::Accepted { view, index, digest } => self.check_acceptance(node, view, index, digest),
             Fact::Committed { index, digest } => {
                 let result = self.check_chosen(node, "records", index, digest);
                 if result.is_ok() {
-                    let at = self.events;
+                    let at = self.event_count;
                     self.member(node).commit(index, digest, at);
                 }
                 result
             }
             Fact::CommitIndex { index } => {
                 let member = self.member(node);
-                member.recorded = member.recorded.max(index);
+                member.recorded_commit_index = member.recorded_commit_index.max(index);
                 self.check_commit_index(node, "records", index)
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
             // Slot records only duplicate the record bodies, and markers of lost records do not prove an acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     /// Checks what a starting node has recovered from its disk. Called before the node's trace events.
-    pub fn restarted(&mut self, now: Time, node: NodeId, recovered: &Recovered) {
-        if self.rejected.contains(node) {
+    pub fn on_restart(&mut self, now: Time, node: NodeId, recovered: &Recovered) {
+        if self.rejected_members.contains(node) {
             return;
         }
         self.checks.count(Oracle::Recovery);
@@ -337,31 +337,37 @@ impl Ghost {
             Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),
         };
-        self.check(now, result);
+        self.record_violation(now, result);
         let from = recovered.base.next();
-        let scope = ReportScope { from, to: Index(u64::MAX), below: VIEW_MAX, until: u64::MAX, loss: recovered.loss };
+        let scope = ReportScope {
+            from,
+            to: Index(u64::MAX),
+            below_view: VIEW_MAX,
+            until_event: u64::MAX,
+            loss: recovered.loss,
+        };
         let result = self.check_reported_entries(node, scope, reported, "recovers");
-        self.check(now, result);
+        self.record_violation(now, result);
         let result = self.check_commit_index(node, "recovers", recovered.commit_index);
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     /// Checks a message that a node sends. A broadcast causes only one call.
-    pub fn sent(&mut self, now: Time, node: NodeId, to: NodeSet, message: &PeerMessage) {
-        if self.rejected.contains(node) {
+    pub fn on_send(&mut self, now: Time, node: NodeId, to: NodeSet, message: &PeerMessage) {
+        if self.rejected_members.contains(node) {
             return;
         }
         self.now = now;
         let result = self.check_message(node, to, message);
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     /// Records a client request that a node receives.
-    pub fn received_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
-        if self.rejected.contains(node) {
+    pub fn on_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
+        if self.rejected_members.contains(node) {
             return;
         }
-        self.events += 1;
+        self.event_count += 1;
         let (tag, mode) = match &request.body {
             Body::Admin(Admin::ChangeMembers { change, .. }) => {
                 return self.log.epochs_mut().on_change_requested(change);
@@ -371,34 +377,34 @@ impl Ghost {
         };
         let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };
         let epoch = self.promised(node).epoch();
-        let read = PendingRead { mode, at: self.events, executed: self.executed, epoch, accepted };
+        let read = PendingRead { mode, at: self.event_count, executed: self.highest_executed, epoch, accepted };
         self.member(node).volatile.add_read(connection, tag, read);
     }
 
     /// Checks a reply that a node sends to a client.
-    pub fn replied(&mut self, now: Time, node: NodeId, connection: ConnectionId, response: &ClientResponse) {
-        if self.rejected.contains(node) {
+    pub fn on_reply(&mut self, now: Time, node: NodeId, connection: ConnectionId, response: &ClientResponse) {
+        if self.rejected_members.contains(node) {
             return;
         }
         let result = self.check_reply(node, connection, response);
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     /// Checks a trace event that a node reports.
-    pub fn note(&mut self, now: Time, node: NodeId, note: &Note) {
-        if self.rejected.contains(node) {
+    pub fn on_note(&mut self, now: Time, node: NodeId, note: &Note) {
+        if self.rejected_members.contains(node) {
             return;
         }
         self.now = now;
         let result = self.check_note(now, node, note);
-        self.check(now, result);
+        self.record_violation(now, result);
     }
 
     fn member(&mut self, node: NodeId) -> &mut MemberModel {
         &mut self.members[usize::from(node.0)]
     }
 
-    fn check(&mut self, time: Time, result: Result<(), Finding>) {
+    fn record_violation(&mut self, time: Time, result: Result<(), Finding>) {
         if let Err((oracle, text)) = result {
             self.violation.get_or_insert(Violation { oracle, time, text });
         }

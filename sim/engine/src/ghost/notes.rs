@@ -11,7 +11,7 @@ impl Ghost {
             Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
                 self.record_confirmed_reads(node)?;
-                self.member(node).volatile.led = Some(view);
+                self.member(node).volatile.last_led_view = Some(view);
                 self.check_leader(node, view, "leads")?;
                 self.check_phase1_quorum(node, view)
             }
@@ -22,7 +22,7 @@ impl Ghost {
             }
             Note::Promised { view } => {
                 self.checks.count(Oracle::Promise);
-                let at = self.events;
+                let at = self.event_count;
                 self.member(node).promise(view, at)
             }
             Note::Proposed { view, index, digest, .. } => {
@@ -30,7 +30,7 @@ impl Ghost {
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);
-                let voters = self.everyone.iter().filter(|node| self.votes(*node, view.epoch()) == Ok(true));
+                let voters = self.machines.iter().filter(|node| self.is_voter(*node, view.epoch()) == Ok(true));
                 let (members, voters) = (&self.members, voters.collect::<NodeSet>());
                 let may_accept = |node: &NodeId, below| members[usize::from(node.0)].promised <= below;
                 self.log.propose(now, view, index, digest, |below| {
@@ -56,9 +56,9 @@ impl Ghost {
             }
             Note::Whole => self.check_log_repaired(node),
             Note::SnapshotLost { index } => self.on_snapshot_lost(node, index),
-            Note::Expired { session } => self.stamps.expires(node, session),
+            Note::Expired { session } => self.stamps.record_expiry(node, session),
             Note::LeaseRead { .. } => self.check_lease_read(node),
-            Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "notes", index),
+            Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
             Note::Executed { index, position, session, sequence } => {
                 self.check_executed(node, ExecutedRequest { index, position, session, sequence })
             }
@@ -75,9 +75,9 @@ impl Ghost {
         loss: bool,
     ) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
-        self.stamps.forget(node);
+        self.stamps.clear_expired(node);
         self.on_start(node, loss);
-        let at = self.events;
+        let at = self.event_count;
         self.member(node).open(promised, incarnation, at)
     }
 
@@ -87,7 +87,7 @@ impl Ghost {
             Some(_) => Ok(()),
             None => Err((
                 Oracle::Once,
-                format!("{node} takes request {sequence} of {session} for a repetition; it never took effect"),
+                format!("{node} treats request {sequence} of {session} as a duplicate; it never took effect"),
             )),
         }
     }
@@ -96,11 +96,11 @@ impl Ghost {
         self.check_chosen(node, "executes", index, outcome.digest)?;
         self.checks.count(Oracle::Application);
         self.member(node).apply(index)?;
-        self.executed = self.executed.max(index);
+        self.highest_executed = self.highest_executed.max(index);
         if self.log.execute(node, index, outcome)? {
             self.check_log_time(now, node, index, outcome)?;
         }
-        self.stamps.forget(node);
+        self.stamps.clear_expired(node);
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl Ghost {
         self.member(node).execute(index, position)?;
         let effect = Effect { index, position, reply: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {
-            self.stamps.note_activity(session, index);
+            self.stamps.record_activity(session, index);
             effect
         });
         if (first.index, first.position) != (index, position) {

@@ -4,7 +4,7 @@ use super::{Finding, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
     Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Span, View,
-    journal::{Entered, Identity, SnapshotSeal},
+    journal::{EnteredEpoch, Identity, SnapshotSeal},
 };
 
 impl Ghost {
@@ -32,7 +32,7 @@ impl Ghost {
         if is_new && view < promise_sent {
             return Err((
                 Oracle::Acceptance,
-                format!("{node} accepts {digest} at {index} in {view} after it has vouched for {promise_sent}"),
+                format!("{node} accepts {digest} at {index} in {view} after it has promised {promise_sent}"),
             ));
         }
         Ok(())
@@ -41,26 +41,26 @@ impl Ghost {
     /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent.
     pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
-        if !self.votes(node, view.epoch())? {
+        if !self.is_voter(node, view.epoch())? {
             return Err((Oracle::Epoch, format!("{node} sends {what} of {view}, and its disk has no vote there")));
         }
         self.member(node).check_promise_durable(view, what)
     }
 
     /// Whether the disk of `node` votes in this epoch.
-    pub(super) fn votes(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
+    pub(super) fn is_voter(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
         let member = &self.members[usize::from(node.0)];
-        let EpochRange { draft, disks, .. } = self.log.epochs().of(epoch)?;
+        let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
-        Ok(disks.get(position).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
+        Ok(disks.get(position).map_or(!member.has_joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
     }
 
     /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before that epoch,
     /// and the member's disk must have no vote in it.
     pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
-        let first = self.log.epochs().of(epoch)?.first;
-        if self.votes(node, epoch)? {
+        let first = self.log.epochs().range_of(epoch)?.first;
+        if self.is_voter(node, epoch)? {
             return Err((Oracle::Epoch, format!("{node} leaves, and has a vote in epoch {epoch}")));
         }
         if self.log.prefix() < first {
@@ -72,8 +72,8 @@ impl Ghost {
     /// Checks that `epoch` does not give a vote back to a removed disk, whose member might have stopped permanently.
     fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
         let previous = Epoch(epoch.0 - 1);
-        for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
-            let votes = |epoch| self.votes(node, epoch) == Ok(true);
+        for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
+            let votes = |epoch| self.is_voter(node, epoch) == Ok(true);
             let promise_sent = self.members[usize::from(node.0)].promise_sent;
             if votes(epoch) && !votes(previous) && promise_sent > View::ZERO && promise_sent.epoch() < previous {
                 return Err((
@@ -135,7 +135,7 @@ impl Ghost {
         }
         Err((
             Oracle::Floor,
-            format!("{node} ({what}) has commit index {commit_index}; chosen without a gap is only {prefix}"),
+            format!("{node} ({what}) has commit index {commit_index}; the chosen prefix ends at {prefix}"),
         ))
     }
 
@@ -147,7 +147,7 @@ impl Ghost {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
-        let first = *self.seals.entry(index).or_insert(seal);
+        let first = *self.snapshot_seals.entry(index).or_insert(seal);
         if first.length != seal.length || first.block == seal.block && first.checksum != seal.checksum {
             return Err((Oracle::Application, format!("{node} has a snapshot of {index} that differs from another")));
         }
@@ -170,7 +170,7 @@ impl Ghost {
             Some(outcome) => Err((
                 Oracle::Application,
                 format!(
-                    "{node} {action} state {state_hash:016x} at {index}; executed it gives {:016x}",
+                    "{node} {action} state {state_hash:016x} at {index}; executing the log gives {:016x}",
                     outcome.state_hash
                 ),
             )),
@@ -189,7 +189,7 @@ impl Ghost {
         }
         Err((
             Oracle::Durability,
-            format!("{node} {action} what is compacted up to {index}; its snapshot ends at {durable}"),
+            format!("{node} {action} a log compacted up to {index}; its snapshot ends at {durable}"),
         ))
     }
 
@@ -203,8 +203,8 @@ impl Ghost {
 
     pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
         self.check_view_owner(node, view, action)?;
-        let incarnation = self.member(node).volatile.number;
-        let first = *self.led.entry(view).or_insert(incarnation);
+        let incarnation = self.member(node).volatile.start_count;
+        let first = *self.leader_incarnations.entry(view).or_insert(incarnation);
         if first == incarnation {
             return Ok(());
         }
@@ -218,8 +218,8 @@ impl Ghost {
     pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), Finding> {
         self.checks.count(Oracle::Leadership);
         let promised: NodeSet =
-            self.everyone.iter().filter(|id| self.members[usize::from(id.0)].promised_ever >= view).collect();
-        if self.log.epochs().of(view.epoch())?.quorums.phase1(promised) {
+            self.machines.iter().filter(|id| self.members[usize::from(id.0)].promised_ever >= view).collect();
+        if self.log.epochs().range_of(view.epoch())?.quorums.phase1(promised) {
             return Ok(());
         }
         Err((Oracle::Leadership, format!("{node} leads {view}, which only {promised} have promised durably")))
@@ -233,13 +233,13 @@ impl Ghost {
             return Ok(());
         }
         self.checks.count(Oracle::Epoch);
-        let EpochRange { first, draft, disks, .. } = self.log.epochs().of(epoch)?.clone();
-        let entered = identity.entered.as_deref().map(|Entered { first, draft, disks, .. }| (first, draft, disks));
+        let EpochRange { first, draft, disks, .. } = self.log.epochs().range_of(epoch)?.clone();
+        let entered = identity.entered.as_deref().map(|EnteredEpoch { first, draft, disks, .. }| (first, draft, disks));
         self.check_no_removed_voter(epoch)?;
         if entered != Some((&first, &draft, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with another configuration")));
         }
-        let (snapshot, recorded) = (self.member(node).snapshot, self.member(node).recorded);
+        let (snapshot, recorded) = (self.member(node).snapshot, self.member(node).recorded_commit_index);
         if snapshot.max(recorded).next() < first {
             return Err((
                 Oracle::Epoch,
@@ -260,7 +260,7 @@ impl Ghost {
         if incarnation <= durable {
             return Ok(());
         }
-        Err((Oracle::Promise, format!("{node} speaks as incarnation {incarnation}; durable is {durable}")))
+        Err((Oracle::Promise, format!("{node} sends as incarnation {incarnation}; only {durable} is durable")))
     }
 
     pub(super) fn check_bound(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), Finding> {
@@ -276,8 +276,8 @@ impl Ghost {
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
-        let view = self.members[usize::from(node.0)].volatile.led.ok_or_else(no_lease)?;
-        let epoch_range = self.log.epochs().of(view.epoch())?;
+        let view = self.members[usize::from(node.0)].volatile.last_led_view.ok_or_else(no_lease)?;
+        let epoch_range = self.log.epochs().range_of(view.epoch())?;
         let (lease, quorums) = (epoch_range.lease().ok_or_else(no_lease)?, &epoch_range.quorums);
         // Once all indexes of this epoch are committed, the next epoch may be active. The lease does not bind the
         // voters of the next epoch.
@@ -287,15 +287,15 @@ impl Ghost {
                 format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
             ));
         }
-        let at = self.events;
-        self.members[usize::from(node.0)].volatile.leased = Some(at);
+        let at = self.event_count;
+        self.members[usize::from(node.0)].volatile.lease_used_at = Some(at);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
         // In that case the read waits for the last index of this epoch, and is confirmed again.
         let has_promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()
         };
-        let promised_higher: NodeSet = self.everyone.iter().filter(has_promised_higher).collect();
+        let promised_higher: NodeSet = self.machines.iter().filter(has_promised_higher).collect();
         if quorums.phase1(promised_higher) {
             return Err((
                 Oracle::Read,
@@ -304,18 +304,18 @@ impl Ghost {
         }
         let duration = min_lease_duration(lease);
         let is_bound = |id: &NodeId| {
-            let granted = self.granted.get(&(*id, node));
+            let granted = self.lease_grants.get(&(*id, node));
             *id == node || granted.is_some_and(|(acked, at)| *acked == view && self.now.since(*at) <= duration)
         };
-        let bound: NodeSet = self.everyone.iter().filter(is_bound).collect();
+        let bound: NodeSet = self.machines.iter().filter(is_bound).collect();
         if quorums.phase2(bound) {
             return Ok(());
         }
         Err((
             Oracle::Read,
             format!(
-                "{node} relies on a lease of {view}; only {bound} are sure to be bound, \
-                 for {duration} from a heartbeat on"
+                "{node} relies on a lease of {view}; only {bound} are certain to honour it, \
+                 for {duration} after a heartbeat"
             ),
         ))
     }

@@ -28,7 +28,7 @@ pub(super) struct Stamps {
     /// Sessions that expired in the batch that a member is currently executing.
     expired: Vec<(NodeId, SessionId)>,
     /// The index at which a restored cluster has started, and the number that session ids use in place of this index.
-    pub(super) start: Option<(Index, u64)>,
+    pub(super) restored_start: Option<(Index, u64)>,
 }
 
 /// The real time at which a batch was proposed, and log time after its execution.
@@ -46,24 +46,24 @@ impl TimeSample {
 
 impl Stamps {
     /// The index at which a session was registered.
-    pub(super) fn registered(&self, session: SessionId) -> Index {
-        self.start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
+    pub(super) fn registration_index(&self, session: SessionId) -> Index {
+        self.restored_start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
     }
 
     /// Records the first execution, on any member, of a request of `session`.
-    pub(super) fn note_activity(&mut self, session: SessionId, index: Index) {
+    pub(super) fn record_activity(&mut self, session: SessionId, index: Index) {
         let last = self.last_activity.entry(session).or_insert(index);
         *last = index.max(*last);
     }
 
     /// Records that `node` has expired a session.
-    pub(super) fn expires(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
+    pub(super) fn record_expiry(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
         self.expired.push((node, session));
         Ok(())
     }
 
     /// Forgets the sessions that `node` expired in its current batch. Called when it finishes the batch or restarts.
-    pub(super) fn forget(&mut self, node: NodeId) {
+    pub(super) fn clear_expired(&mut self, node: NodeId) {
         self.expired.retain(|(member, _)| *member != node);
     }
 }
@@ -143,14 +143,18 @@ impl Ghost {
 
     /// The most that any clock of the cluster can advance during the real time `real`.
     fn max_clock_advance(&self, real: Span) -> Span {
-        let drift = u128::from(real.0) * u128::from(self.rate_ppm) / 1_000_000;
-        let limit = u128::from(real.0) + drift + u128::from(self.jumped.0) + u128::from(STAMP_SLACK_NANOS);
+        let drift = u128::from(real.0) * u128::from(self.max_drift_ppm) / 1_000_000;
+        let limit = u128::from(real.0) + drift + u128::from(self.total_clock_jump.0) + u128::from(STAMP_SLACK_NANOS);
         Span(u64::try_from(limit).unwrap_or(u64::MAX))
     }
 
     fn describe_clocks(&self) -> String {
-        let jumps = if self.jumped > Span::ZERO { format!(" that leapt by {}", self.jumped) } else { String::new() };
-        format!("clocks at most {} ppm fast{jumps}", self.rate_ppm)
+        let jumps = if self.total_clock_jump > Span::ZERO {
+            format!(" that jumped by {}", self.total_clock_jump)
+        } else {
+            String::new()
+        };
+        format!("clocks at most {} ppm fast{jumps}", self.max_drift_ppm)
     }
 
     /// Checks the sessions that `node` expired in the batch that `sample` describes. Called at the first execution of
@@ -160,7 +164,8 @@ impl Ghost {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
-            let last = self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registered(session));
+            let last =
+                self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registration_index(session));
             let Some(outcome) = self.log.outcome(last) else { continue };
             let proposed = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
             let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed));
@@ -169,8 +174,8 @@ impl Ghost {
                 return Err((
                     Oracle::LogTime,
                     format!(
-                        "{session} expires on {node} after {idle} of silence since {last}, {real} in truth, with \
-                         {clocks}; its lifetime is {ttl}"
+                        "{session} expires on {node} after {idle} without a request since {last}, {real} of real time, \
+                         with {clocks}; its lifetime is {ttl}"
                     ),
                 ));
             }

@@ -3,7 +3,7 @@
 use super::{
     Scenario, check,
     fields::Value,
-    parse::{Words, node, span, unknown},
+    parse::{Words, node, span, unknown_word},
     plan::Endpoint,
 };
 use iosdb_core::{Index, NodeId, Span};
@@ -18,7 +18,7 @@ pub(crate) trait Argument {
     /// Prints the argument after a space, or nothing if it is absent.
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
-    /// Validates the argument. `triggered` says whether the line waits for a protocol event.
+    /// Validates the argument. `has_trigger` says whether the line waits for a protocol event.
     fn check(&self, _scenario: &Scenario, _triggered: bool) -> Result<(), String> {
         Ok(())
     }
@@ -29,7 +29,7 @@ pub(crate) trait Argument {
     }
 
     /// The duration of the fault, if this argument sets it.
-    fn lasting(&self) -> Option<FaultDuration> {
+    fn fault_duration(&self) -> Option<FaultDuration> {
         None
     }
 }
@@ -68,10 +68,10 @@ impl Argument for Target {
         write!(f, " {self}")
     }
 
-    fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
+    fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         match self {
             Target::Node(node) => check::member(scenario, *node),
-            Target::It if !triggered => {
+            Target::It if !has_trigger => {
                 Err("\"it\" is the node of a triggering event, so it needs when or before".into())
             }
             Target::It | Target::Leader => Ok(()),
@@ -112,8 +112,8 @@ impl Argument for Option<NodeId> {
         self.map_or(Ok(()), |node| node.write(f))
     }
 
-    fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
-        self.map_or(Ok(()), |node| Argument::check(&node, scenario, triggered))
+    fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
+        self.map_or(Ok(()), |node| Argument::check(&node, scenario, has_trigger))
     }
 }
 
@@ -163,7 +163,7 @@ impl Argument for Option<Index> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.pair() {
             Some(("index", value)) => Ok(Some(Index(Value::read(value)?))),
-            Some((key, _)) => Err(unknown("key", key, ["index"])),
+            Some((key, _)) => Err(unknown_word("key", key, ["index"])),
             None => Ok(None),
         }
     }
@@ -193,7 +193,7 @@ impl<T: Keyword> Argument for T {
         let word = rest.next(&format!("a {}", Self::WHAT))?;
         let found = Self::WORDS.iter().find(|(known, _)| *known == word);
         let names = || Self::WORDS.iter().map(|(name, _)| *name).collect::<Vec<_>>();
-        found.map(|(_, value)| *value).ok_or_else(|| unknown(Self::WHAT, word, names()))
+        found.map(|(_, value)| *value).ok_or_else(|| unknown_word(Self::WHAT, word, names()))
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -221,7 +221,7 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
         let mut sorted = self.clone();
         sorted.sort_unstable();
         if let Some(duplicate) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("{}>{} is named twice", duplicate[0].0, duplicate[0].1));
+            return Err(format!("{}>{} is listed twice", duplicate[0].0, duplicate[0].1));
         }
         self.iter().try_for_each(|(from, to)| check::link(scenario, Some(*from), Some(*to)))
     }
@@ -259,7 +259,7 @@ impl Argument for FaultDuration {
                 "for" => time = Some(span(value)?),
                 "times" => times = Some(Value::read(value)?),
                 "gap" => gap = Some(span(value)?),
-                other => return Err(unknown("key", other, ["for", "times", "gap"])),
+                other => return Err(unknown_word("key", other, ["for", "times", "gap"])),
             }
         }
         match (time, times, gap) {
@@ -277,19 +277,19 @@ impl Argument for FaultDuration {
         self.flap.map_or(Ok(()), |Flap { times, gap }| write!(f, " times={times} gap={gap}"))
     }
 
-    fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
-        self.time.check(scenario, triggered)?;
+    fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
+        self.time.check(scenario, has_trigger)?;
         let Some(Flap { times, gap }) = self.flap else { return Ok(()) };
         let max = check::FLAPS_MAX;
         check::require((2..=max).contains(&times), || format!("times={times} is not within 2 to {max}"))?;
         check::time(gap)?;
         let length = self.time.unwrap_or(Span::ZERO);
         check::require(length > Span::ZERO && gap > Span::ZERO, || {
-            "a repeated fault needs for and gap above zero".into()
+            "a repeated fault needs for=TIME and gap=TIME above zero".into()
         })
     }
 
-    fn lasting(&self) -> Option<FaultDuration> {
+    fn fault_duration(&self) -> Option<FaultDuration> {
         Some(*self)
     }
 }
@@ -299,7 +299,7 @@ impl Argument for Option<Span> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.pair() {
             Some(("for", value)) => span(value).map(Some),
-            Some((key, _)) => Err(unknown("key", key, ["for"])),
+            Some((key, _)) => Err(unknown_word("key", key, ["for"])),
             None => Ok(None),
         }
     }

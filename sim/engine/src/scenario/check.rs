@@ -28,7 +28,7 @@ pub const FLAPS_MAX: u32 = 1000;
 /// The valid range of a rate limit, in bytes per second.
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 /// The largest rate error of a clock, in parts per million.
-pub const SKEW_MAX: i32 = 100_000;
+pub const SKEW_PPM_MAX: i32 = 100_000;
 
 impl Cluster {
     /// The machines that bootstrap the cluster.
@@ -89,13 +89,13 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
     clocks(scenario).map_err(in_directive("clocks"))?;
     workload(scenario).map_err(in_directive("workload"))?;
-    whole_history(scenario).map_err(in_directive("workload"))?;
+    history_size(scenario).map_err(in_directive("workload"))?;
     require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
     liveness(scenario).map_err(in_directive("liveness"))
 }
 
-fn whole_history(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
+fn history_size(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
     let minimum = Cluster::default().history_bytes;
     require(!workload.needs_whole_history() || cluster.history_bytes >= minimum, || {
         format!(
@@ -117,7 +117,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
     cluster.options.check().map_err(|error| error.to_string())?;
     cluster.options.check_for(&configuration).map_err(|error| error.to_string())?;
     require(cluster.options.journal.segment_bytes <= 16 << 20, || {
-        "segment_bytes: a simulated disk is memory, so at most 16777216".into()
+        "segment_bytes: at most 16777216, because simulated disks are in memory".into()
     })?;
     require(cluster.client_retry > Span::ZERO, || "client_retry must be longer than zero".into())?;
     require(cluster.client_deadline >= cluster.client_retry, || {
@@ -138,7 +138,7 @@ pub(crate) fn rate(rate: u64) -> Result<(), String> {
 }
 
 fn per_million(name: &str, chance: u32) -> Result<(), String> {
-    require(chance <= 1_000_000, || format!("{name}={chance} is above a million, and means per million"))
+    require(chance <= 1_000_000, || format!("{name}={chance} is above 1000000; the unit is parts per million"))
 }
 
 fn range(name: &str, (low, high): (Span, Span)) -> Result<(), String> {
@@ -159,9 +159,9 @@ fn links(links: &Links) -> Result<(), String> {
 }
 
 fn order(scenario: &Scenario) -> Result<(), String> {
-    let (named, by) = scenario.order.named();
-    named.map_or(Ok(()), |(from, to)| link(scenario, Some(from), Some(to)))?;
-    time(by)
+    let (slow_link, delay) = scenario.order.link_and_delay();
+    slow_link.map_or(Ok(()), |(from, to)| link(scenario, Some(from), Some(to)))?;
+    time(delay)
 }
 
 fn disk(scenario: &Scenario) -> Result<(), String> {
@@ -172,7 +172,7 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     per_million("torn", disk.torn)?;
     per_million("slow", disk.slow)?;
     rate(disk.throughput)?;
-    require(!disk.beyond || scenario.liveness == Liveness::Off, || {
+    require(!disk.has_unlimited_damage || scenario.liveness == Liveness::Off, || {
         "disk damage beyond what the protocol survives needs \"liveness off\"".into()
     })
 }
@@ -188,8 +188,8 @@ fn clocks(scenario: &Scenario) -> Result<(), String> {
 }
 
 pub(crate) fn skew(ppm: i32) -> Result<(), String> {
-    require((-SKEW_MAX..=SKEW_MAX).contains(&ppm), || {
-        format!("a clock's rate error {ppm} is beyond {SKEW_MAX} millionths")
+    require((-SKEW_PPM_MAX..=SKEW_PPM_MAX).contains(&ppm), || {
+        format!("a clock's rate error {ppm} exceeds {SKEW_PPM_MAX} ppm")
     })
 }
 
@@ -210,9 +210,9 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
 fn liveness(scenario: &Scenario) -> Result<(), String> {
     let Liveness::Core { nodes, within } = &scenario.liveness else { return Ok(()) };
     time(*within)?;
-    require(nodes.is_sorted_by(|a, b| a < b), || "a node of the core is named twice".into())?;
+    require(nodes.is_sorted_by(|a, b| a < b), || "a node of the core is listed twice".into())?;
     nodes.iter().try_for_each(|node| member(scenario, *node))?;
-    let core: NodeSet = scenario.core().into_iter().collect();
+    let core: NodeSet = scenario.stable_members().into_iter().collect();
     let configurations = scenario.configurations()?;
     let mut quorum_systems = configurations.iter().map(Configuration::quorums);
     require(quorum_systems.all(|quorums| quorums.has_phase1_quorum(core) && quorums.has_phase2_quorum(core)), || {
@@ -222,7 +222,7 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
 
 impl Scenario {
     /// The stable members, whose faults end for the liveness phase; empty if the scenario has no such phase.
-    pub fn core(&self) -> Vec<NodeId> {
+    pub fn stable_members(&self) -> Vec<NodeId> {
         match &self.liveness {
             Liveness::Off => Vec::new(),
             Liveness::Core { nodes, .. } if nodes.is_empty() => self.cluster.members(),
@@ -242,8 +242,8 @@ fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
         }
         Condition::Event(trigger) => self::trigger(scenario, trigger)?,
     }
-    let triggered = matches!(line.condition, Condition::Event(_));
-    line.action.check(scenario, triggered)
+    let has_trigger = matches!(line.condition, Condition::Event(_));
+    line.action.check(scenario, has_trigger)
 }
 
 fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
@@ -295,8 +295,8 @@ fn override_line(scenario: &Scenario, entry: &Override) -> Result<(), String> {
 }
 
 pub(crate) fn link(scenario: &Scenario, from: Option<Endpoint>, to: Option<Endpoint>) -> Result<(), String> {
-    from.map_or(Ok(()), |end| existing(scenario, end))?;
-    to.map_or(Ok(()), |end| existing(scenario, end))?;
+    from.map_or(Ok(()), |end| endpoint(scenario, end))?;
+    to.map_or(Ok(()), |end| endpoint(scenario, end))?;
     if let (Some(from), Some(to)) = (from, to) {
         require(from != to, || format!("{from} has no link to itself"))?;
         let both_clients = matches!((from, to), (Endpoint::Client(_), Endpoint::Client(_)));
@@ -305,7 +305,7 @@ pub(crate) fn link(scenario: &Scenario, from: Option<Endpoint>, to: Option<Endpo
     Ok(())
 }
 
-pub(crate) fn existing(scenario: &Scenario, end: Endpoint) -> Result<(), String> {
+pub(crate) fn endpoint(scenario: &Scenario, end: Endpoint) -> Result<(), String> {
     match end {
         Endpoint::Node(node) => member(scenario, node),
         Endpoint::Client(name) => client(scenario, name),

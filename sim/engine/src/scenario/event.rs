@@ -139,7 +139,7 @@ impl Subject {
             PeerMessage::Released { view } => (MessageKind::Released, Some(*view), None),
             PeerMessage::ReadIndexAsk { .. } => (MessageKind::ReadIndexAsk, None, None),
             PeerMessage::ReadIndex { index, .. } => (MessageKind::ReadIndex, None, *index),
-            PeerMessage::Forwarded { outcome: ForwardOutcome::Placed { index, .. }, .. } => {
+            PeerMessage::Forwarded { outcome: ForwardOutcome::Proposed { index, .. }, .. } => {
                 (MessageKind::Forwarded, None, Some(*index))
             }
             PeerMessage::Forwarded { .. } | PeerMessage::ChangeAnswer { .. } => (MessageKind::Forwarded, None, None),
@@ -303,7 +303,7 @@ impl EventKind {
             Note::Repaired { index } => (EventKind::Repairs, None, Some(*index)),
             Note::Retransmitted { index } => (EventKind::Retransmits, None, Some(*index)),
             Note::Repeated { .. } => (EventKind::Repeats, None, None),
-            Note::ReadNoted { index } => (EventKind::NotesRead, None, Some(*index)),
+            Note::ReadQueued { index } => (EventKind::NotesRead, None, Some(*index)),
             Note::QuorumReadConfirmed { high, .. } => (EventKind::ConfirmsQuorumRead, None, Some(*high)),
             Note::SnapshotBegun { index } => (EventKind::BeginsSnapshot, None, Some(*index)),
             Note::SnapshotTaken { index, .. } => (EventKind::TakesSnapshot, None, Some(*index)),
@@ -314,15 +314,15 @@ impl EventKind {
             | Note::Ignored(_)
             | Note::Executed { .. }
             | Note::LeaseRead { .. }
-            | Note::LeaseLapsed { .. }
+            | Note::LeaseExpired { .. }
             | Note::Expired { .. }
-            | Note::ForwardTaken { .. }
-            | Note::ForwardPlaced { .. }
+            | Note::ForwardQueued { .. }
+            | Note::ForwardProposed { .. }
             | Note::Widened { .. }
             | Note::Reassigned { .. }
             | Note::SnapshotLost { .. }
             | Note::Restored { .. }
-            | Note::TransferGivenUp { .. }
+            | Note::TransferAborted { .. }
             | Note::StateDiffers { .. }
             | Note::Suggested { .. }
             | Note::Slow { .. }

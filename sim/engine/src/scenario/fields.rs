@@ -35,7 +35,7 @@ numbers!(u8, u32, u64, usize);
 impl Value for Percent {
     fn read(text: &str) -> Result<Self, String> {
         let number = text.strip_suffix('%').and_then(|number| number.parse().ok());
-        number.filter(|n| *n <= 100).map(Percent).ok_or_else(|| format!("\"{text}\" is not a share such as 30%"))
+        number.filter(|n| *n <= 100).map(Percent).ok_or_else(|| format!("\"{text}\" is not a percentage such as 30%"))
     }
     fn write(&self) -> String {
         format!("{}%", self.0)
@@ -208,7 +208,7 @@ record! { Cluster {
     "upgrades" => upgrades;
     "client_retry" => client_retry;
     "client_deadline" => client_deadline;
-    "before_force" => before_force;
+    "before_force" => suggest_election_after;
     "heartbeat" => options.heartbeat;
     "election_timeout" => options.election_timeout;
     "max_batch" => options.max_batch;
@@ -251,7 +251,7 @@ record! { Disk {
     "torn" => torn;
     "slow" => slow;
     "slow_by" => slow_by;
-    "beyond" => beyond;
+    "beyond" => has_unlimited_damage;
     "throughput" => throughput;
 } }
 

@@ -3,7 +3,7 @@
 use super::{
     Delivery, Endpoint, Operation, Override, SyncEffect, Verb,
     fields::Value,
-    parse::{Words, kind, node, span, unknown, view},
+    parse::{Words, kind, node, span, unknown_word, view},
 };
 use iosdb_core::message::ReadMode;
 
@@ -28,7 +28,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
         return set_sync(rest);
     }
     if !["delay", "drop", "duplicate"].contains(&decision) {
-        return Err(unknown("decision", decision, ["delay", "drop", "duplicate", "sync"]));
+        return Err(unknown_word("decision", decision, ["delay", "drop", "duplicate", "sync"]));
     }
     let link = rest.next("a link, such as n0>any")?;
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
@@ -42,7 +42,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
             "view" => at_view = Some(view(value)?),
             "index" => index = Some(Value::read(value)?),
             "nth" => nth = Some(Value::read(value)?),
-            other => return Err(unknown("key", other, ["view", "index", "nth"])),
+            other => return Err(unknown_word("key", other, ["view", "index", "nth"])),
         }
     }
     let effect = match decision {
@@ -57,13 +57,15 @@ fn set_sync(rest: &mut Words<'_>) -> Result<Override, String> {
     let node = node(rest.next("a node")?)?;
     let nth = match rest.pair() {
         Some(("nth", value)) => Value::read(value)?,
-        _ => return Err("nth=K must follow the node: which of its disk operations".into()),
+        _ => return Err("nth=K must follow the node: the number of its disk operation".into()),
     };
     let effect = match rest.next("lost, kept, torn or a length of time")? {
         "lost" => SyncEffect::Lost,
         "kept" => SyncEffect::Kept,
         "torn" => SyncEffect::Torn,
-        time => SyncEffect::Latency(span(time).map_err(|_| unknown("effect", time, ["lost", "kept", "torn", "10ms"]))?),
+        time => {
+            SyncEffect::Latency(span(time).map_err(|_| unknown_word("effect", time, ["lost", "kept", "torn", "10ms"]))?)
+        }
     };
     Ok(Override::Sync { node, nth, effect })
 }

@@ -52,7 +52,7 @@ use iosdb_core::{
 };
 
 /// The version of the text format, stated in its first line.
-pub const FORMAT: u32 = 1;
+pub const FORMAT_VERSION: u32 = 1;
 
 /// The maximum number of nodes in a simulated cluster: the protocol's own limit.
 pub const NODES_MAX: u8 = MEMBERS_MAX as u8;
@@ -142,7 +142,7 @@ pub struct Cluster {
     /// The deadline of an operation. After it, the client ends the operation as not done or unknown.
     pub client_deadline: Span,
     /// The number of failed attempts after which a client suggests a view change; 0 disables suggestions.
-    pub before_force: u32,
+    pub suggest_election_after: u32,
 }
 
 impl Default for Cluster {
@@ -181,7 +181,7 @@ impl Default for Cluster {
             known_members: NODES_MAX,
             client_retry: Span::millis(300),
             client_deadline: Span::secs(5),
-            before_force: 0,
+            suggest_election_after: 0,
         }
     }
 }
@@ -252,7 +252,7 @@ pub struct Disk {
     pub slow_by: (Span, Span),
     /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Liveness is then
     /// not required, but safety still is.
-    pub beyond: bool,
+    pub has_unlimited_damage: bool,
     /// Bytes per second, for all files together; 0 for no limit.
     pub throughput: u64,
 }
@@ -265,7 +265,7 @@ impl Default for Disk {
             torn: 200_000,
             slow: 0,
             slow_by: (Span::millis(20), Span::millis(200)),
-            beyond: false,
+            has_unlimited_damage: false,
             throughput: 0,
         }
     }
@@ -281,7 +281,7 @@ pub struct Processor {
 }
 
 impl Processor {
-    pub fn is_finite(&self) -> bool {
+    pub fn has_limited_speed(&self) -> bool {
         self.message > Span::ZERO || self.throughput > 0
     }
 }

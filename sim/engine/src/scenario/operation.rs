@@ -2,7 +2,7 @@
 
 use super::{
     fields::{Percent, Value},
-    parse::{Words, unknown},
+    parse::{Words, unknown_word},
     words::word_of,
 };
 use crate::choice::{Chooser, Stream};
@@ -94,7 +94,7 @@ impl Verb {
             "cas" => Verb::Cas(bytes("a key")?, bytes("the expected value")?, bytes("the new value")?),
             other => {
                 let known = ["get", "put", "delete", "exists", "count", "list", "keys", "absent", "cas"];
-                return Err(unknown("verb", other, known));
+                return Err(unknown_word("verb", other, known));
             }
         })
     }
@@ -232,7 +232,7 @@ impl Workload {
     }
 
     /// The number of operations that belong to `client`.
-    pub fn share(&self, client: u8, clients: u8) -> u32 {
+    pub fn operation_count(&self, client: u8, clients: u8) -> u32 {
         let (clients, client) = (u32::from(clients), u32::from(client));
         if client >= clients { 0 } else { self.ops / clients + u32::from(client < self.ops % clients) }
     }

@@ -5,7 +5,7 @@
 //! a single slow link produce such runs, and many bugs appear only in them.
 
 use super::{
-    parse::{Words, node, span, unknown},
+    parse::{Words, node, span, unknown_word},
     plan::Endpoint,
 };
 use iosdb_core::{NodeId, Span};
@@ -63,12 +63,12 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
             let by = match rest.next("links or nodes")? {
                 "links" => RankedBy::Links,
                 "nodes" => RankedBy::Nodes,
-                other => return Err(unknown("bearer of a priority", other, ["links", "nodes"])),
+                other => return Err(unknown_word("priority scope", other, ["links", "nodes"])),
             };
             let step = match rest.pair() {
                 Some(("step", value)) => span(value)?,
-                Some((key, _)) => return Err(unknown("key", key, ["step"])),
-                None => return Err("step=TIME must follow: how much later each priority is than the one above".into()),
+                Some((key, _)) => return Err(unknown_word("key", key, ["step"])),
+                None => return Err("step=TIME must follow: the delay between two adjacent priorities".into()),
             };
             Ok(Order::Priorities { by, step })
         }
@@ -77,21 +77,22 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
             Ok(Order::SlowLink { from: node(from)?, to: node(to)?, by: span(rest.next("a length of time")?)? })
         }
-        other => Err(unknown("order", other, ["independent", "priorities", "slow-link"])),
+        other => Err(unknown_word("order", other, ["independent", "priorities", "slow-link"])),
     }
 }
 
 impl Order {
     /// The link and the time span in the directive, for validation.
-    pub(super) fn named(self) -> (Option<(Endpoint, Endpoint)>, Span) {
+    pub(super) fn link_and_delay(self) -> (Option<(Endpoint, Endpoint)>, Span) {
         match self {
             Order::Independent => (None, Span::ZERO),
             Order::Priorities { step, .. } => (None, step),
             Order::SlowLink { from, to, by } => (Some((Endpoint::Node(from), Endpoint::Node(to))), by),
         }
     }
+
     /// The maximum additional delay of a message.
-    pub(crate) fn latest(self) -> Span {
+    pub(crate) fn max_extra_delay(self) -> Span {
         match self {
             Order::Independent => Span::ZERO,
             Order::Priorities { step, .. } => step.times(RANKS - 1),

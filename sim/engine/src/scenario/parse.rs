@@ -2,7 +2,7 @@
 //! result has passed [`super::check`].
 
 use super::{
-    Condition, Expect, FORMAT, Line, Liveness, NodeSelector, Scenario, Trigger,
+    Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Scenario, Trigger,
     check::{self, Location},
     event::{EventKind, MessageKind, current_name},
     fields::{Record, Value},
@@ -52,14 +52,14 @@ const DIRECTIVES: [&str; 18] = [
 ];
 
 /// The maximum size of a scenario file in bytes.
-pub const TEXT_MAX: usize = 1 << 20;
+pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
 impl FromStr for Scenario {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        if text.len() > TEXT_MAX {
-            return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_MAX} bytes") });
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
         }
         let mut reader = Reader::default();
         for (number, line) in (1..).zip(text.lines()) {
@@ -75,37 +75,37 @@ impl FromStr for Scenario {
 struct Reader {
     scenario: Scenario,
     /// Directives that may occur only once, with their line numbers.
-    seen: Vec<(&'static str, usize)>,
-    plan: Vec<usize>,
-    overrides: Vec<usize>,
+    seen_directives: Vec<(&'static str, usize)>,
+    plan_line_numbers: Vec<usize>,
+    override_line_numbers: Vec<usize>,
 }
 
 impl Reader {
     fn line(&mut self, number: usize, words: &[Word]) -> Result<(), String> {
         let Some(first) = words.first() else { return Ok(()) };
-        let name = first.bare().ok_or("a directive is not quoted")?;
+        let name = first.unquoted().ok_or("a directive must not be quoted")?;
         let Some(directive) = DIRECTIVES.into_iter().find(|directive| *directive == name) else {
-            return Err(unknown("directive", name, DIRECTIVES));
+            return Err(unknown_word("directive", name, DIRECTIVES));
         };
-        if (directive == "ios-scenario") != self.seen.is_empty() {
-            return Err(format!("\"ios-scenario {FORMAT}\" must be the first directive, and stand only there"));
+        if (directive == "ios-scenario") != self.seen_directives.is_empty() {
+            return Err(format!("\"ios-scenario {FORMAT_VERSION}\" must be the first directive, and occur only once"));
         }
         let mut rest = Words { words: &words[1..] };
         match directive {
             "at" | "when" | "before" | "after" => {
                 let condition = self.condition(directive, &mut rest)?;
                 self.scenario.plan.push(Line { condition, action: Action::read(&mut rest)? });
-                self.plan.push(number);
+                self.plan_line_numbers.push(number);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
-                self.overrides.push(number);
+                self.override_line_numbers.push(number);
             }
             single => {
-                if let Some((_, line)) = self.seen.iter().find(|(seen, _)| *seen == single) {
+                if let Some((_, line)) = self.seen_directives.iter().find(|(seen, _)| *seen == single) {
                     return Err(format!("a second \"{single}\"; the first is in line {line}"));
                 }
-                self.seen.push((single, number));
+                self.seen_directives.push((single, number));
                 self.unique_directive(single, &mut rest)?;
             }
         }
@@ -118,8 +118,8 @@ impl Reader {
         match directive {
             "ios-scenario" => {
                 let version = rest.next("the version of the format")?;
-                if version != FORMAT.to_string() {
-                    return Err(format!("format {version} is not known here; this program reads format {FORMAT}"));
+                if version != FORMAT_VERSION.to_string() {
+                    return Err(format!("format {version} is unknown; this program reads format {FORMAT_VERSION}"));
                 }
             }
             "expect" => scenario.expect = expectation(rest)?,
@@ -132,7 +132,7 @@ impl Reader {
             "processor" => record(&mut scenario.processor, rest)?,
             "clocks" => {
                 while let Some((key, value)) = rest.pair() {
-                    let ppm = value.parse().map_err(|_| format!("\"{value}\" is not a whole number of millionths"))?;
+                    let ppm = value.parse().map_err(|_| format!("\"{value}\" is not a whole number of ppm"))?;
                     scenario.clocks.push((node(key)?, ppm));
                 }
                 scenario.clocks.sort_unstable();
@@ -153,7 +153,7 @@ impl Reader {
                 let parts = text.strip_prefix('c').and_then(|text| text.split_once('.'));
                 let parsed = parts.and_then(|(client, number)| Some((client.parse().ok()?, number.parse().ok()?)));
                 let (client, operation) =
-                    parsed.ok_or_else(|| format!("\"{text}\" names no operation of a client, such as c0.1"))?;
+                    parsed.ok_or_else(|| format!("\"{text}\" is not an operation of a client, such as c0.1"))?;
                 Ok(Condition::After { client, operation })
             }
             when => trigger(when == "before", rest).map(Condition::Event),
@@ -161,14 +161,17 @@ impl Reader {
     }
 
     fn finish(self) -> Result<Scenario, ParseError> {
-        if self.seen.is_empty() {
-            let message = format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT}\"");
+        if self.seen_directives.is_empty() {
+            let message =
+                format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT_VERSION}\"");
             return Err(ParseError { line: 1, message });
         }
         let line_of = |position: &Location| match position {
-            Location::Plan(line) => self.plan[*line],
-            Location::Override(line) => self.overrides[*line],
-            Location::Directive(name) => self.seen.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line),
+            Location::Plan(line) => self.plan_line_numbers[*line],
+            Location::Override(line) => self.override_line_numbers[*line],
+            Location::Directive(name) => {
+                self.seen_directives.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line)
+            }
         };
         match check::first_error(&self.scenario) {
             Some((position, message)) => Err(ParseError { line: line_of(&position), message }),
@@ -186,7 +189,7 @@ impl<'a> Words<'a> {
     /// The next unquoted word. `what` describes the expected word in errors.
     pub fn next(&mut self, what: &str) -> Result<&'a str, String> {
         let word = self.word(what)?;
-        word.bare().ok_or_else(|| format!("{} must not be quoted; expected {what}", word.shown()))
+        word.unquoted().ok_or_else(|| format!("{} must not be quoted; expected {what}", word.to_text()))
     }
 
     /// The next word, quoted or not.
@@ -199,7 +202,7 @@ impl<'a> Words<'a> {
 
     /// The next word if it is unquoted, without consuming it.
     pub fn peek(&self) -> Option<&'a str> {
-        self.words.first().and_then(Word::bare)
+        self.words.first().and_then(Word::unquoted)
     }
 
     /// Consumes the next word if it equals `word`.
@@ -222,13 +225,13 @@ impl<'a> Words<'a> {
 
     fn end(&self) -> Result<(), String> {
         match self.words.first() {
-            Some(word) => Err(format!("one word too many: {}", word.shown())),
+            Some(word) => Err(format!("unexpected word: {}", word.to_text())),
             None => Ok(()),
         }
     }
 }
 
-pub(crate) fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
+pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
     match closest_name(name, known.clone()) {
         Some(suggestion) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
         None => {
@@ -247,7 +250,7 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<
         seen.push(key);
         match record.set(key, value) {
             Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
-            None => return Err(unknown("key", key, R::KEYS.iter().copied())),
+            None => return Err(unknown_word("key", key, R::KEYS.iter().copied())),
         }
     }
     Ok(())
@@ -260,9 +263,9 @@ fn expectation(rest: &mut Words<'_>) -> Result<Expect, String> {
             let name = rest.next("the name of an oracle")?;
             let oracle = Oracle::ALL.iter().find(|oracle| oracle.name() == name);
             let names: Vec<&str> = Oracle::ALL.iter().map(|oracle| oracle.name()).collect();
-            oracle.copied().map(Expect::Violation).ok_or_else(|| unknown("oracle", name, names))
+            oracle.copied().map(Expect::Violation).ok_or_else(|| unknown_word("oracle", name, names))
         }
-        other => Err(unknown("expectation", other, ["ok", "violation"])),
+        other => Err(unknown_word("expectation", other, ["ok", "violation"])),
     }
 }
 
@@ -289,7 +292,7 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
                 nodes.sort_unstable();
             }
             "within" => within = span(value)?,
-            other => return Err(unknown("key", other, ["core", "within"])),
+            other => return Err(unknown_word("key", other, ["core", "within"])),
         }
     }
     Ok(Liveness::Core { nodes, within })
@@ -307,7 +310,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
         name => {
             let names = || ["sends", "receives"].into_iter().chain(EventKind::NAMES.iter().map(|(_, name)| *name));
             let found = EventKind::NAMES.iter().find(|(_, known)| *known == current_name(name));
-            found.ok_or_else(|| unknown("event", name, names().collect::<Vec<_>>()))?.0
+            found.ok_or_else(|| unknown_word("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
     let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Span::ZERO };
@@ -323,7 +326,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
             "nth" => trigger.nth = Value::read(value)?,
             "in" => trigger.delay = span(value)?,
             key if key == peer_key => trigger.peer = Some(node(value)?),
-            other => return Err(unknown("key", other, ["index", "view", "nth", "in", "to", "from"])),
+            other => return Err(unknown_word("key", other, ["index", "view", "nth", "in", "to", "from"])),
         }
     }
     Ok(trigger)
@@ -341,7 +344,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
     let names = MessageKind::NAMES.iter();
     let found = names.clone().find(|(_, name)| *name == current_name(text));
-    found.map(|(kind, _)| *kind).ok_or_else(|| unknown("kind of message", text, names.map(|(_, name)| *name)))
+    found.map(|(kind, _)| *kind).ok_or_else(|| unknown_word("kind of message", text, names.map(|(_, name)| *name)))
 }
 
 pub(crate) fn view(text: &str) -> Result<View, String> {

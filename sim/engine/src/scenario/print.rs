@@ -1,8 +1,8 @@
 //! Prints a scenario as text that [`super::parse`] accepts. Default values are left out.
 
 use super::{
-    Condition, Delivery, Endpoint, Expect, FORMAT, Line, Liveness, NodeSelector, Operation, Order, Override, Scenario,
-    SyncEffect, Trigger,
+    Condition, Delivery, Endpoint, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Operation, Order, Override,
+    Scenario, SyncEffect, Trigger,
     event::{EventKind, MessageKind},
     fields::Record,
 };
@@ -34,7 +34,7 @@ impl Scenario {
 
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "ios-scenario {FORMAT}")?;
+        writeln!(f, "ios-scenario {FORMAT_VERSION}")?;
         writeln!(f, "expect {}", self.expect)?;
         record(f, "cluster", &self.cluster)?;
         writeln!(f, "seed {}", self.seed)?;

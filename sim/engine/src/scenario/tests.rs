@@ -165,10 +165,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused("at 1ms clgo n0>n1", "line 2: unknown action \"clgo\"; did you mean \"clog\"?");
     refused("at 1ms cut n0>n1 tmies=4", "line 2: unknown key \"tmies\"; did you mean \"times\"?");
     refused("order prioritise links step=1ms", "line 2: unknown order \"prioritise\"; did you mean \"priorities\"?");
-    refused(
-        "order priorities lniks step=1ms",
-        "line 2: unknown bearer of a priority \"lniks\"; did you mean \"links\"?",
-    );
+    refused("order priorities lniks step=1ms", "line 2: unknown priority scope \"lniks\"; did you mean \"links\"?");
     refused("at 1ms c0 pu k v", "line 2: unknown verb \"pu\"; did you mean \"put\"?");
     refused("expect violation agremeent", "line 2: unknown oracle \"agremeent\"; did you mean \"agreement\"?");
     refused("set dlay n0>n1 Accept 4ms", "line 2: unknown decision \"dlay\"; did you mean \"delay\"?");
@@ -187,13 +184,13 @@ fn malformed_lines_are_refused() {
     refused("seed 1\nseed 2", "line 3: a second \"seed\"; the first is in line 2");
     refused(
         "at 5 heal",
-        "line 2: \"5\": a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
+        "line 2: \"5\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
     refused("at 5ms", "line 2: expected an action, found the end of the line");
-    refused("at 5ms heal now", "line 2: one word too many: now");
+    refused("at 5ms heal now", "line 2: unexpected word: now");
     refused("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
     refused("network delay=5ms..1ms", "line 2: delay: the range 5ms..1ms begins above its end");
-    refused("workload reads=30", "line 2: reads: \"30\" is not a share such as 30%");
+    refused("workload reads=30", "line 2: reads: \"30\" is not a percentage such as 30%");
     refused("at 1ms c0 put k \"v", "line 2: a quoted word does not end on its line");
     refused("at 1ms clog n0", "line 2: \"n0\" is not a link, such as n0>n1");
     refused("at 1ms cut for=1ms", "line 2: \"for=1ms\" is not a link, such as n0>n1");
@@ -208,23 +205,20 @@ fn malformed_lines_are_refused() {
     );
     refused(
         "at 1ms jump n0 +2",
-        "line 2: \"+2\": a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
+        "line 2: \"+2\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
-    refused(
-        "order priorities links",
-        "line 2: step=TIME must follow: how much later each priority is than the one above",
-    );
-    refused("after c0 heal", "line 2: \"c0\" names no operation of a client, such as c0.1");
+    refused("order priorities links", "line 2: step=TIME must follow: the delay between two adjacent priorities");
+    refused("after c0 heal", "line 2: \"c0\" is not an operation of a client, such as c0.1");
     refused("when n1 sends Prepare view=3 heal", "line 2: \"3\" is not a view, such as 3.n0, or 1:3.n0 in epoch 1");
-    refused("set sync n1 lost", "line 2: nth=K must follow the node: which of its disk operations");
-    refused("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and stand only there");
+    refused("set sync n1 lost", "line 2: nth=K must follow the node: the number of its disk operation");
+    refused("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and occur only once");
     assert_eq!(
         "seed 1".parse::<Scenario>().unwrap_err().to_string(),
-        "line 1: \"ios-scenario 1\" must be the first directive, and stand only there"
+        "line 1: \"ios-scenario 1\" must be the first directive, and occur only once"
     );
     assert_eq!(
         "ios-scenario 2".parse::<Scenario>().unwrap_err().to_string(),
-        "line 1: format 2 is not known here; this program reads format 1"
+        "line 1: format 2 is unknown; this program reads format 1"
     );
     assert_eq!(
         "# nothing".parse::<Scenario>().unwrap_err().to_string(),
@@ -242,7 +236,7 @@ fn contradictory_settings_are_refused_at_their_line() {
     );
     refused("cluster heartbeat=0s", "line 2: option heartbeat: must be longer than zero");
     refused("cluster window=0", "line 2: window 0 is not within 1 to 4096");
-    refused("network drop=1000001", "line 2: drop=1000001 is above a million, and means per million");
+    refused("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
     refused(
         "cluster history_bytes=200\nworkload ops=9 bank_clients=1",
@@ -254,12 +248,15 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");
     refused("at 1ms crash it power", "line 2: \"it\" is the node of a triggering event, so it needs when or before");
     refused("at 3s heal", "line 2: 3s is after the end of the run, 2s");
-    refused("at 1ms partition n0 n1", "line 2: a partition names at least two groups, as in n0 n1 | n2");
+    refused("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
     refused("at 1ms partition n0 n1 | n1 n2", "line 2: n1 is in two groups");
     refused("at 1ms cut n0>n0", "line 2: n0 has no link to itself");
-    refused("at 1ms clog n0>n1 n1>n0 n0>n1", "line 2: n0>n1 is named twice");
+    refused("at 1ms clog n0>n1 n1>n0 n0>n1", "line 2: n0>n1 is listed twice");
     refused("at 1ms cut n0>n1 for=1ms times=1", "line 2: times=1 is not within 2 to 1000");
-    refused("at 1ms cut n0>n1 for=0s times=2 gap=1ms", "line 2: a repeated fault needs for and gap above zero");
+    refused(
+        "at 1ms cut n0>n1 for=0s times=2 gap=1ms",
+        "line 2: a repeated fault needs for=TIME and gap=TIME above zero",
+    );
     refused("at 1ms reconfigure until=1 every=0s", "line 2: every=0s is shorter than 1ms");
     refused("at 1ms reconfigure until=0 every=1ms", "line 2: a cluster begins in epoch 0, so until must be at least 1");
     refused("network queue=0", "line 2: queue=0 is not within 1 to 4096");
@@ -285,20 +282,17 @@ fn contradictory_settings_are_refused_at_their_line() {
     );
     refused(
         "at 1ms wipe n0",
-        "line 2: n0 cannot recover from that, so it must not belong to the core (liveness core=...)",
+        "line 2: n0 cannot recover from a wipe, so it must not belong to the core (liveness core=...)",
     );
     refused("disk beyond=on", "line 2: disk damage beyond what the protocol survives needs \"liveness off\"");
     refused("at 1ms rot n0 identity index=1 bit", "line 2: the identity has no index");
-    refused("at 1ms skew n0 200000", "line 2: a clock's rate error 200000 is beyond 100000 millionths");
+    refused("at 1ms skew n0 200000", "line 2: a clock's rate error 200000 exceeds 100000 ppm");
     refused(
         "liveness core=n0",
         "line 2: the core {n0} lacks a phase 1 or a phase 2 quorum, so it cannot commit anything",
     );
     refused("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
-    refused(
-        "run 2h",
-        "line 2: \"2h\": a length of time is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
-    );
+    refused("run 2h", "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns");
     refused("run 9999s", "line 2: 9999s is longer than the longest time of a scenario, 3600s");
 }
 
@@ -306,8 +300,8 @@ fn contradictory_settings_are_refused_at_their_line() {
 fn workload_is_deterministic_and_within_bounds() {
     let workload = Workload { ops: 10, keys: 3, ..Workload::default() };
     let choose = crate::choice::Chooser::new(5);
-    assert_eq!((0..3).map(|client| workload.share(client, 3)).collect::<Vec<_>>(), [4, 3, 3]);
-    assert_eq!(workload.share(0, 0), 0);
+    assert_eq!((0..3).map(|client| workload.operation_count(client, 3)).collect::<Vec<_>>(), [4, 3, 3]);
+    assert_eq!(workload.operation_count(0, 0), 0);
     let operations: Vec<Operation> = (1..=400).map(|number| workload.operation(choose, 1, number)).collect();
     assert_eq!(operations[0], workload.operation(choose, 1, 1));
     let count =

@@ -13,12 +13,12 @@ pub struct Word {
 
 impl Word {
     /// The word as a keyword, number or name; `None` if it was quoted.
-    pub fn bare(&self) -> Option<&str> {
+    pub fn unquoted(&self) -> Option<&str> {
         if self.quoted { None } else { std::str::from_utf8(&self.bytes).ok() }
     }
 
     /// The word as it could appear in a scenario file.
-    pub fn shown(&self) -> String {
+    pub fn to_text(&self) -> String {
         if self.quoted { quote(&self.bytes) } else { String::from_utf8_lossy(&self.bytes).into_owned() }
     }
 }
@@ -69,7 +69,7 @@ fn quoted_word(text: &str) -> Result<(Word, &str), String> {
                 }
                 Some('n') => bytes.push(b'\n'),
                 Some(plain @ ('"' | '\\')) => bytes.push(plain as u8),
-                _ => return Err("after a backslash come x, n, \\ or \"".into()),
+                _ => return Err("a backslash must be followed by x, n, \\ or \"".into()),
             },
             char => bytes.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes()),
         }

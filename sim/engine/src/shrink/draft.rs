@@ -42,14 +42,14 @@ impl Draft {
     }
 
     /// The positions of lines that may be removed: all except the seed and the length of the run.
-    pub(crate) fn lines(&self) -> Vec<usize> {
+    pub(crate) fn removable_lines(&self) -> Vec<usize> {
         let is_removable =
             |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
         (HEADER_LINES..self.lines.len()).filter(is_removable).collect()
     }
 
     /// The positions of lines with settings, which precede the plan.
-    pub(super) fn settings(&self) -> Vec<usize> {
+    pub(super) fn setting_lines(&self) -> Vec<usize> {
         let directives =
             ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
         let has_settings = |line: &String| directives.iter().any(|word| line.starts_with(word));
@@ -69,7 +69,7 @@ impl Draft {
         &self.lines[position]
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn line_count(&self) -> usize {
         self.lines.len()
     }
 
@@ -119,7 +119,7 @@ impl Draft {
 
     /// A copy without one member (`n`) or client (`c`). Those with higher numbers are renumbered, and lines and words
     /// that refer to the removed one are dropped.
-    pub(super) fn without_name(&self, kind: char, removed: u8) -> Self {
+    pub(super) fn without_endpoint(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEADER_LINES => Some(line.clone()),
             _ => line_without(line, kind, removed),
@@ -245,10 +245,10 @@ mod tests {
         let after = "ios-scenario 1\nexpect ok\ncluster nodes=4\nclocks n2=7\nat 2ms cut n0>n1\n\
                      at 3ms partition n0 | n1 n2\nat 5ms c0 put n1x n9\nwhen n2 leads view=2.n2 heal\n\
                      liveness core=n0,n2 within=2s";
-        assert_eq!(text(&before.without_name('n', 1)), after);
+        assert_eq!(text(&before.without_endpoint('n', 1)), after);
         let before = draft("ios-scenario 1\nexpect ok\nat 1ms c1 put c2 v\nafter c1.2 c0 get k\nafter c2.3 crash c2");
         assert_eq!(
-            text(&before.without_name('c', 0)),
+            text(&before.without_endpoint('c', 0)),
             "ios-scenario 1\nexpect ok\nat 1ms c0 put c1 v\nafter c1.3 crash c1"
         );
     }
@@ -261,7 +261,7 @@ mod tests {
         );
         let after = "ios-scenario 1\nexpect ok\nat 1ms cut n0>n1 for=2ms times=3 gap=1ms\n\
                      when n1 sends Accept clog n1>n0";
-        assert_eq!(text(&before.without_name('n', 1)), after);
+        assert_eq!(text(&before.without_endpoint('n', 1)), after);
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub(crate) use draft::Draft;
 pub use draft::Size;
 
 use crate::{
-    guard::run_caught,
+    guard::run_catching_panics,
     oracle::{Oracle, Violation},
     outcome::Outcome,
     scenario::{Expect, Scenario},
@@ -26,9 +26,9 @@ use crate::{
 use std::collections::BTreeMap;
 
 /// The default budget, in simulated events. It corresponds to at most about twenty seconds of real time.
-pub const BUDGET: u64 = 8_000_000;
+pub const SHRINK_BUDGET_EVENTS: u64 = 8_000_000;
 /// The fixed cost of a run, charged to the budget as this many events.
-const RUN_COST: u64 = 200;
+const RUN_COST_EVENTS: u64 = 200;
 
 /// Runs scenarios. Normally this is a `World`; tests pass a substitute.
 pub trait Runner {
@@ -42,7 +42,7 @@ pub trait Runner {
 
 impl Runner for World {
     fn run(&mut self, scenario: &Scenario) -> Outcome {
-        run_caught(&mut |scenario| World::run(self, scenario), scenario)
+        run_catching_panics(&mut |scenario| World::run(self, scenario), scenario)
     }
 
     fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
@@ -67,9 +67,9 @@ pub struct Shrunk {
     /// The number of runs that were needed.
     pub runs: u64,
     /// Whether the budget was exhausted before shrinking was complete.
-    pub cut_short: bool,
+    pub is_budget_exhausted: bool,
     /// Other oracles that smaller runs violated, each with the first scenario that violated it.
-    pub others: BTreeMap<Oracle, Scenario>,
+    pub other_violations: BTreeMap<Oracle, Scenario>,
 }
 
 /// Shrinks a scenario that violates a property; `None` if it violates nothing.
@@ -81,15 +81,15 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     let before = draft.size();
     let mut shrinker = Shrinker {
         runner,
-        wanted: (violation.oracle, violation.property()),
-        best: Best { draft, scenario, outcome, violation },
-        left: budget,
+        target_violation: (violation.oracle, violation.property()),
+        best: FailingDraft { draft, scenario, outcome, violation },
+        remaining_budget: budget,
         runs: 1,
-        cut_short: false,
-        others: BTreeMap::new(),
+        is_budget_exhausted: false,
+        other_violations: BTreeMap::new(),
     };
     shrinker.all_passes();
-    let Shrinker { best, runs, cut_short, others, .. } = shrinker;
+    let Shrinker { best, runs, is_budget_exhausted, other_violations, .. } = shrinker;
     let sizes = (before, best.draft.size());
     Some(Shrunk {
         events: best.outcome.events,
@@ -97,14 +97,14 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         violation: best.violation,
         sizes,
         runs,
-        cut_short,
-        others,
+        is_budget_exhausted,
+        other_violations,
     })
 }
 
-/// The smallest failing run so far.
+/// A draft that fails in the same way as the original, with its run.
 #[derive(Clone)]
-struct Best {
+struct FailingDraft {
     draft: Draft,
     scenario: Scenario,
     outcome: Outcome,
@@ -114,19 +114,20 @@ struct Best {
 struct Shrinker<'r> {
     runner: &'r mut dyn Runner,
     /// The oracle and property that must be violated.
-    wanted: (Oracle, String),
-    best: Best,
+    target_violation: (Oracle, String),
+    /// The smallest failing draft so far.
+    best: FailingDraft,
     /// The remaining budget in events.
-    left: u64,
+    remaining_budget: u64,
     runs: u64,
-    cut_short: bool,
-    others: BTreeMap<Oracle, Scenario>,
+    is_budget_exhausted: bool,
+    other_violations: BTreeMap<Oracle, Scenario>,
 }
 
 impl Shrinker<'_> {
     /// Runs a draft, and makes it the best one if it fails in the same way. Returns whether it failed that way.
     fn attempt(&mut self, draft: &Draft) -> bool {
-        let found = self.fails(draft);
+        let found = self.reproduce(draft);
         let still_fails = found.is_some();
         if let Some(found) = found {
             self.best = found;
@@ -135,26 +136,26 @@ impl Shrinker<'_> {
     }
 
     /// Runs a draft. Returns it if it fails in the same way.
-    fn fails(&mut self, draft: &Draft) -> Option<Best> {
+    fn reproduce(&mut self, draft: &Draft) -> Option<FailingDraft> {
         if *draft == self.best.draft {
             return None;
         }
         let scenario = draft.read()?;
-        if self.left == 0 {
-            self.cut_short = true;
+        if self.remaining_budget == 0 {
+            self.is_budget_exhausted = true;
             return None;
         }
         let outcome = self.runner.run(&scenario);
         self.runs += 1;
-        self.left = self.left.saturating_sub(outcome.events + RUN_COST);
+        self.remaining_budget = self.remaining_budget.saturating_sub(outcome.events + RUN_COST_EVENTS);
         let violation = outcome.violation.clone()?;
-        if (violation.oracle, violation.property()) == self.wanted {
+        if (violation.oracle, violation.property()) == self.target_violation {
             // Formatting the parsed scenario removes settings that now have their default value.
-            return Some(Best { draft: Draft::of(&scenario), scenario, outcome, violation });
+            return Some(FailingDraft { draft: Draft::of(&scenario), scenario, outcome, violation });
         }
-        if violation.oracle != self.wanted.0 {
+        if violation.oracle != self.target_violation.0 {
             let expect = Expect::Violation(violation.oracle);
-            self.others.entry(violation.oracle).or_insert(Scenario { expect, ..scenario });
+            self.other_violations.entry(violation.oracle).or_insert(Scenario { expect, ..scenario });
         }
         None
     }

@@ -14,7 +14,7 @@ const NTH_MAX: u32 = 3;
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
 /// time; the latest event comes first. Empty if the line already waits for something else, starts a client operation,
 /// or corrupts a disk.
-pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
+pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Rot(_)) {
         return Vec::new();

@@ -7,7 +7,7 @@
 //!    defaults.
 //! 4. Round values, and replace times by the protocol events that they stand for.
 
-use super::{Best, Draft, RUN_COST, Shrinker, draft::rounder_values, moments};
+use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::rounder_values, moments};
 use crate::{
     generator::{Profile, generate},
     oracle::Oracle,
@@ -53,7 +53,7 @@ impl Shrinker<'_> {
 
     /// Ends the run at the failure.
     fn end_at_the_failure(&mut self) {
-        let Best { scenario, violation, .. } = &self.best;
+        let FailingDraft { scenario, violation, .. } = &self.best;
         if !violation.oracle.needs_a_whole_run() {
             let mut scenario = scenario.clone();
             end_at(&mut scenario, Span(round_up(violation.time.0)));
@@ -71,18 +71,18 @@ impl Shrinker<'_> {
                 break;
             }
         }
-        if self.wanted.0 != Oracle::Liveness && self.best.scenario.liveness != Liveness::Off {
+        if self.target_violation.0 != Oracle::Liveness && self.best.scenario.liveness != Liveness::Off {
             self.attempt(&self.best.draft.with_directive(Liveness::Off.to_string()));
         }
     }
 
     /// Removes lines that never acted, because they explain nothing.
     fn drop_unused_lines(&mut self) {
-        let Best { scenario, outcome, .. } = &self.best;
+        let FailingDraft { scenario, outcome, .. } = &self.best;
         let unused = |fired: &[bool]| {
             fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
         };
-        let (lines, overrides): (Vec<usize>, Vec<usize>) = (unused(&outcome.fired), unused(&outcome.used));
+        let (lines, overrides): (Vec<usize>, Vec<usize>) = (unused(&outcome.fired), unused(&outcome.overrides_used));
         let mut reduced = scenario.clone();
         remove(&mut reduced.plan, &lines);
         remove(&mut reduced.overrides, &overrides);
@@ -91,11 +91,11 @@ impl Shrinker<'_> {
 
     /// Tries other seeds, with scenarios so small that most of them fit on a screen.
     fn try_tiny_runs(&mut self) {
-        let mut found: Vec<Best> = Vec::new();
+        let mut found: Vec<FailingDraft> = Vec::new();
         for number in 0..TINY_RUNS_MAX {
-            let draft = tiny(&self.best.scenario, number).filter(|draft| draft.size() < self.best.draft.size());
-            found.extend(draft.and_then(|draft| self.fails(&draft)));
-            if found.len() >= TINY_FAILURES_MAX || self.left == 0 {
+            let draft = tiny_draft(&self.best.scenario, number).filter(|draft| draft.size() < self.best.draft.size());
+            found.extend(draft.and_then(|draft| self.reproduce(&draft)));
+            if found.len() >= TINY_FAILURES_MAX || self.remaining_budget == 0 {
                 break;
             }
         }
@@ -108,11 +108,11 @@ impl Shrinker<'_> {
 
     /// Delta debugging over whole lines: halves, quarters, single lines.
     fn drop_lines(&mut self) {
-        let mut chunk = self.best.draft.lines().len().div_ceil(2);
+        let mut chunk = self.best.draft.removable_lines().len().div_ceil(2);
         while chunk > 0 {
             let mut begin = 0;
             loop {
-                let lines = self.best.draft.lines();
+                let lines = self.best.draft.removable_lines();
                 let Some(out) = lines.get(begin..(begin + chunk).min(lines.len())).filter(|out| !out.is_empty()) else {
                     break;
                 };
@@ -127,7 +127,7 @@ impl Shrinker<'_> {
     /// Removes optional parts of plan lines: single links in a list, repetitions, and the gaps between repetitions.
     fn drop_parts(&mut self) {
         let mut line = 0;
-        while line < self.best.draft.count() {
+        while line < self.best.draft.line_count() {
             let mut word = self.best.draft.words(line).len();
             while word > 1 {
                 word -= 1;
@@ -151,7 +151,7 @@ impl Shrinker<'_> {
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
             member -= 1;
             let remaining = (self.best.scenario.cluster.nodes - 1).to_string();
-            let draft = self.best.draft.without_name('n', member).with_setting("cluster", "nodes", &remaining);
+            let draft = self.best.draft.without_endpoint('n', member).with_setting("cluster", "nodes", &remaining);
             // Some quorum systems are tied to a cluster size.
             if !self.attempt(&draft) {
                 self.attempt(&draft.with_setting("cluster", "quorum", "majority"));
@@ -167,8 +167,11 @@ impl Shrinker<'_> {
         while client > 0 {
             client -= 1;
             let remaining = self.best.scenario.cluster.clients - 1;
-            let draft =
-                self.best.draft.without_name('c', client).with_setting("cluster", "clients", &remaining.to_string());
+            let draft = self.best.draft.without_endpoint('c', client).with_setting(
+                "cluster",
+                "clients",
+                &remaining.to_string(),
+            );
             self.attempt(&draft);
         }
     }
@@ -186,12 +189,12 @@ impl Shrinker<'_> {
     /// Resets settings to their defaults: first a whole line, then halves of it, and finally single settings.
     fn drop_settings(&mut self) {
         let mut nth = 0;
-        while let Some(&line) = self.best.draft.settings().get(nth) {
-            let lines = self.best.draft.count();
+        while let Some(&line) = self.best.draft.setting_lines().get(nth) {
+            let lines = self.best.draft.line_count();
             let mut chunk = self.best.draft.words(line).len() - 1;
-            while chunk > 0 && self.best.draft.count() == lines {
+            while chunk > 0 && self.best.draft.line_count() == lines {
                 let mut begin = 1;
-                while self.best.draft.count() == lines && begin < self.best.draft.words(line).len() {
+                while self.best.draft.line_count() == lines && begin < self.best.draft.words(line).len() {
                     let end = (begin + chunk).min(self.best.draft.words(line).len());
                     if !self.attempt(&self.best.draft.without_words(line, begin..end)) {
                         begin = end;
@@ -199,24 +202,24 @@ impl Shrinker<'_> {
                 }
                 chunk /= 2;
             }
-            nth += usize::from(self.best.draft.count() == lines);
+            nth += usize::from(self.best.draft.line_count() == lines);
         }
     }
 
     fn round_values(&mut self) {
-        for line in 0..self.best.draft.count() {
+        for line in 0..self.best.draft.line_count() {
             if ["liveness", "run"].contains(&self.best.draft.words(line)[0]) {
                 continue;
             }
             for word in 0..self.best.draft.words(line).len() {
-                let lines = self.best.draft.count();
+                let lines = self.best.draft.line_count();
                 let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
                 for new in rounder_values(&value) {
                     if self.attempt(&self.best.draft.with_word(line, word, &new)) {
                         break;
                     }
                 }
-                if self.best.draft.count() != lines {
+                if self.best.draft.line_count() != lines {
                     return;
                 }
             }
@@ -226,12 +229,12 @@ impl Shrinker<'_> {
     /// Replaces times by protocol events, because times lose their meaning when the code changes.
     fn replace_times_with_events(&mut self) {
         for position in 0..self.best.scenario.plan.len() {
-            if self.left == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
+            if self.remaining_budget == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
                 continue;
             }
             let moments = self.runner.moments(&self.best.scenario);
-            self.left = self.left.saturating_sub(self.best.outcome.events + RUN_COST);
-            for line in moments::lines(&self.best.scenario, position, &moments) {
+            self.remaining_budget = self.remaining_budget.saturating_sub(self.best.outcome.events + RUN_COST_EVENTS);
+            for line in moments::event_triggered_lines(&self.best.scenario, position, &moments) {
                 let mut scenario = self.best.scenario.clone();
                 scenario.plan[position] = line;
                 if self.attempt(&Draft::of(&scenario)) {
@@ -273,15 +276,15 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 
 /// A new run with at most three members, two clients and ten operations. Every second run keeps the cluster's settings,
 /// in case one of them causes the failure.
-pub(super) fn tiny(original: &Scenario, number: u64) -> Option<Draft> {
+pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let fresh = generate(Profile::Swarm, number);
     let mut draft = Draft::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
-        draft = draft.without_name('n', member);
+        draft = draft.without_endpoint('n', member);
     }
     for client in (2..fresh.cluster.clients).rev() {
-        draft = draft.without_name('c', client);
+        draft = draft.without_endpoint('c', client);
     }
     let (nodes, clients) = (fresh.cluster.nodes.min(3), fresh.cluster.clients.min(2));
     let draft = draft.with_setting("cluster", "nodes", &nodes.to_string());

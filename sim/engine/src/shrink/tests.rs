@@ -16,7 +16,7 @@ impl Runner for FakeRunner {
             events: 100,
             violation: (self.0)(scenario),
             fired: vec![true; scenario.plan.len()],
-            used: vec![true; scenario.overrides.len()],
+            overrides_used: vec![true; scenario.overrides.len()],
             ..Outcome::default()
         }
     }
@@ -55,11 +55,11 @@ fn irrelevant_lines_are_removed() {
          at 12345us crash n0 power for=3ms\nat 22345us cut n4>n3\nat 33345us crash all power\nat 40ms isolate n1\n\
          run 500ms\nliveness core=n0,n1,n2 within=9s",
     );
-    let shrunk = shrink(&before, BUDGET, &mut world).unwrap();
+    let shrunk = shrink(&before, SHRINK_BUDGET_EVENTS, &mut world).unwrap();
     let after = "expect violation window\ncluster window=3\nseed 0\nat 20ms cut n2>n1\nat 30ms crash all power\n\
                  run 51ms";
     assert_eq!(text(&shrunk.scenario), after);
-    assert_eq!((shrunk.sizes.0.lines, shrunk.sizes.1.lines, shrunk.cut_short), (13, 7, false));
+    assert_eq!((shrunk.sizes.0.lines, shrunk.sizes.1.lines, shrunk.is_budget_exhausted), (13, 7, false));
     assert!(shrunk.story("seed 77").ends_with("Shrunk from 13 lines of seed 77."));
 }
 
@@ -74,7 +74,7 @@ fn irrelevant_links_are_removed() {
         "order priorities links step=4ms\nat 10ms cut n0>n1 n2>n0 n1>n2 for=2ms times=3 gap=1ms\n\
          at 20ms rerank\nrun 500ms",
     );
-    let shrunk = shrink(&before, BUDGET, &mut world).unwrap();
+    let shrunk = shrink(&before, SHRINK_BUDGET_EVENTS, &mut world).unwrap();
     assert_eq!(text(&shrunk.scenario).lines().nth(2), Some("at 10ms cut n2>n0 for=2ms"));
     assert_eq!(shrunk.sizes.1.lines, 5, "{}", shrunk.scenario);
 }
@@ -84,13 +84,13 @@ fn a_violation_of_another_property_is_reported_and_not_pursued() {
     let mut world = FakeRunner(|scenario| match scenario.plan.len() {
         2.. => violation(Oracle::Commit, "n1 commits 5, which nobody has accepted"),
         1 => violation(Oracle::Commit, "n1 commits 5 twice"),
-        _ => violation(Oracle::Health, "an assertion does not hold"),
+        _ => violation(Oracle::Health, "an assertion failed"),
     });
     let before = read("at 1ms crash n0 power\nat 2ms crash n1 power\nat 3ms crash n2 power\nrun 500ms");
-    let shrunk = shrink(&before, BUDGET, &mut world).unwrap();
+    let shrunk = shrink(&before, SHRINK_BUDGET_EVENTS, &mut world).unwrap();
     assert_eq!(shrunk.scenario.plan.len(), 2);
     assert!(shrunk.violation.text.contains("nobody"));
-    assert_eq!(shrunk.others.keys().copied().collect::<Vec<_>>(), [Oracle::Health]);
+    assert_eq!(shrunk.other_violations.keys().copied().collect::<Vec<_>>(), [Oracle::Health]);
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn exhausted_budget_stops_shrinking_and_is_reported() {
     let mut world = FakeRunner(|_| violation(Oracle::Window, "too far"));
     let scenario = generate(Profile::Swarm, 3);
     let shrunk = shrink(&scenario, 500, &mut world).unwrap();
-    assert!(shrunk.cut_short && shrunk.runs <= 4, "{} runs", shrunk.runs);
-    assert_eq!(shrink(&scenario, BUDGET, &mut FakeRunner(|_| None)).map(|shrunk| shrunk.runs), None);
+    assert!(shrunk.is_budget_exhausted && shrunk.runs <= 4, "{} runs", shrunk.runs);
+    assert_eq!(shrink(&scenario, SHRINK_BUDGET_EVENTS, &mut FakeRunner(|_| None)).map(|shrunk| shrunk.runs), None);
 }
 
 #[test]
@@ -109,7 +109,9 @@ fn liveness_time_limit_is_not_shrunk() {
         Liveness::Core { within, .. } if within <= Span::millis(9345) => violation(Oracle::Liveness, "not done"),
         _ => None,
     });
-    let shrunk = shrink(&read("seed 5\nrun 500ms\nliveness core=n0,n1 within=9345ms"), BUDGET, &mut world).unwrap();
+    let shrunk =
+        shrink(&read("seed 5\nrun 500ms\nliveness core=n0,n1 within=9345ms"), SHRINK_BUDGET_EVENTS, &mut world)
+            .unwrap();
     assert_eq!(text(&shrunk.scenario), "expect violation liveness\nseed 0\nrun 2ms\nliveness core=n0,n1 within=9345ms");
 }
 
@@ -136,8 +138,12 @@ fn time_is_replaced_by_preceding_event() {
     let mut world = World::default();
     let moments = Runner::moments(&mut world, &scenario);
     assert!(moments.windows(2).all(|pair| pair[0].time <= pair[1].time && pair[0].number + 1 == pair[1].number));
-    assert!(moments::lines(&scenario, 0, &moments).is_empty(), "the time of an operation is not replaced");
-    let lines: Vec<String> = moments::lines(&scenario, 1, &moments).iter().map(ToString::to_string).collect();
+    assert!(
+        moments::event_triggered_lines(&scenario, 0, &moments).is_empty(),
+        "the time of an operation is not replaced"
+    );
+    let lines: Vec<String> =
+        moments::event_triggered_lines(&scenario, 1, &moments).iter().map(ToString::to_string).collect();
     assert!(lines[0].starts_with("when n0 ") && lines[0].ends_with(" crash n0 process"), "{lines:?}");
     let replaced: Scenario = scenario.to_string().replace("at 700ms crash n0 process", &lines[0]).parse().unwrap();
     let outcome = world.run(&replaced);
@@ -147,7 +153,7 @@ fn time_is_replaced_by_preceding_event() {
 #[test]
 fn fresh_tiny_runs_are_tiny_and_legal() {
     let original = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
-    let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny(&original, number)).collect();
+    let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny_draft(&original, number)).collect();
     assert!(drafts.len() > 70, "{} of 100", drafts.len());
     for scenario in drafts.iter().map(|draft| draft.read().expect("tiny drafts are valid")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;

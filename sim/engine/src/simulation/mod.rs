@@ -29,7 +29,7 @@ use std::{
 };
 
 /// The number of random requests that are drawn to find writes for an exploration.
-const REQUESTS: u32 = 1000;
+const SAMPLED_REQUESTS: u32 = 1000;
 
 /// The result of [`Simulation::explore`].
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -37,13 +37,13 @@ pub struct Exploration {
     /// The number of states visited.
     pub states: u64,
     /// The number of states that were not expanded. Zero means that the search is complete.
-    pub left: u64,
-    pub broken: Option<Broken>,
+    pub unexpanded_states: u64,
+    pub counterexample: Option<Counterexample>,
 }
 
-/// A violation found by an exploration, with its counterexample.
+/// A violation found by an exploration, with the steps that lead to it.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Broken {
+pub struct Counterexample {
     pub oracle: Oracle,
     /// The observation, and the fact that it contradicts.
     pub text: String,
@@ -88,7 +88,7 @@ impl Simulation {
         let answer = Arc::new(answer);
         let model = move || -> Box<dyn Model> {
             let (state, answer) = (start.clone(), Arc::clone(&answer));
-            Box::new(Sequential { state, answer })
+            Box::new(SequentialModel { state, answer })
         };
         let subject = Arc::into_inner(self.subject).expect("a simulation gets its model before it is used");
         Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
@@ -112,7 +112,7 @@ impl Simulation {
 
     /// Finds the smallest scenario that fails in the same way. Returns `None` if this one does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
-        shrink::shrink(scenario, shrink::BUDGET, &mut self.world())
+        shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())
     }
 
     /// Describes a run in prose, with the lines of the scenario that its failure depends on.
@@ -132,7 +132,7 @@ impl Simulation {
     /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. The search ends after
     /// `millions` million states; a million states take about 60 MB.
     pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
-        let mut cluster = explore::parsed(&format!("cluster {cluster}"))?.cluster;
+        let mut cluster = explore::parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
         // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.
         cluster.session_ttl = TIME_MAX;
         let program = self.program()?;
@@ -141,10 +141,11 @@ impl Simulation {
         for setup in Setup::all(&cluster, &program, bounds) {
             let Explored { report, verdict } = explore::explore(&setup, limits)?;
             exploration.states += report.states;
-            exploration.left += report.left;
-            if let Verdict::Broken((oracle, text), trail) = verdict {
+            exploration.unexpanded_states += report.unexpanded_states;
+            if let Verdict::Violated((oracle, text), trail) = verdict {
                 let page = diagram::diagram_of_steps(&program, "steps", &trail.to_string(), &trail, Window::default())?;
-                exploration.broken = Some(Broken { oracle, text, trail, diagram: diagram::html(&page) });
+                exploration.counterexample =
+                    Some(Counterexample { oracle, text, trail, diagram: diagram::html(&page) });
                 break;
             }
         }
@@ -154,7 +155,7 @@ impl Simulation {
     /// The program for an exploration: the service and the first random writes, one for each index.
     fn program(&self) -> Result<Program, String> {
         let requests =
-            (1..=REQUESTS).map(|number| (self.subject.request)(&mut Random::new(Chooser::new(0), 0, number)));
+            (1..=SAMPLED_REQUESTS).map(|number| (self.subject.request)(&mut Random::new(Chooser::new(0), 0, number)));
         let writes = requests.filter_map(|request| match request {
             Request::Write(bytes) => Some(bytes.into()),
             Request::Read(_) => None,
@@ -174,12 +175,12 @@ fn jobs() -> usize {
 }
 
 /// A model made of a state and a function.
-struct Sequential<M, F> {
+struct SequentialModel<M, F> {
     state: M,
     answer: Arc<F>,
 }
 
-impl<M: Clone, F: Fn(&mut M, &[u8]) -> Vec<u8>> Model for Sequential<M, F> {
+impl<M: Clone, F: Fn(&mut M, &[u8]) -> Vec<u8>> Model for SequentialModel<M, F> {
     fn write(&mut self, request: &[u8]) -> Vec<u8> {
         (self.answer)(&mut self.state, request)
     }

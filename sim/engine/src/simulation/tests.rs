@@ -1,10 +1,10 @@
 //! Tests of simulated services: a correct one passes, and each kind of bug is found.
 
 use super::*;
-use crate::{oracle::Oracle, subject::Call};
+use crate::{oracle::Oracle, subject::ClientOperation};
 use iosdb_core::{
     Revision,
-    service::{Access, Applied, Captured, RequestError},
+    service::{Access, ApplyContext, Captured, RequestError},
 };
 
 /// Sums up single bytes.
@@ -27,7 +27,7 @@ enum Bug {
 }
 
 impl Service for Adder {
-    fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let number = request.first().copied().unwrap_or(0);
         if self.bug != Some(Bug::DropsWrites) || number != 7 {
             self.total += u64::from(number);
@@ -40,7 +40,7 @@ impl Service for Adder {
         Revision(0)
     }
 
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend(reply);
     }
 
@@ -123,11 +123,16 @@ fn each_bug_is_found_and_shrunk() {
 fn exploration_completes_or_finds_shortest_counterexample() {
     let bounds = Bounds { views: 1, indexes: 2, crashes: 0 };
     let explored = simulation(None).explore("", bounds, 1).unwrap();
-    assert_eq!((explored.left, &explored.broken), (0, &None), "{} states", explored.states);
-    let broken = simulation(Some(Bug::FailsAssertion)).explore("", Bounds { indexes: 3, ..bounds }, 1).unwrap().broken;
-    let broken = broken.unwrap();
-    assert!(broken.oracle == Oracle::Health && broken.text.contains("the total is 5"), "{}", broken.text);
-    assert!(broken.diagram.contains("<html"));
+    assert_eq!((explored.unexpanded_states, &explored.counterexample), (0, &None), "{} states", explored.states);
+    let counterexample =
+        simulation(Some(Bug::FailsAssertion)).explore("", Bounds { indexes: 3, ..bounds }, 1).unwrap().counterexample;
+    let counterexample = counterexample.unwrap();
+    assert!(
+        counterexample.oracle == Oracle::Health && counterexample.text.contains("the total is 5"),
+        "{}",
+        counterexample.text
+    );
+    assert!(counterexample.diagram.contains("<html"));
 }
 
 #[test]
@@ -140,9 +145,18 @@ fn replies_are_checked_against_the_model_in_log_order() {
         let call = |position: usize| {
             let (number, request, began, ended, _) = calls[position];
             let (is_read, reply) = (request == b'?', Some(&replies[position][..]));
-            Call { client: 0, number, is_read, request: &requests[position], began, ended, reply, is_refused: false }
+            ClientOperation {
+                client: 0,
+                number,
+                is_read,
+                request: &requests[position],
+                began,
+                ended,
+                reply,
+                is_refused: false,
+            }
         };
-        let calls: Vec<Call> = (0..calls.len()).map(call).collect();
+        let calls: Vec<ClientOperation> = (0..calls.len()).map(call).collect();
         subject.check(&calls, executed)
     };
     let (one, two) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));

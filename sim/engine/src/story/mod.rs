@@ -6,7 +6,7 @@
 
 mod narrator;
 
-use crate::{guard::run_caught, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
+use crate::{guard::run_catching_panics, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
 use narrator::Narrator;
 
 /// Scenarios with more lines are not tested line by line; they should be shrunk first.
@@ -35,10 +35,10 @@ fn header(name: &str, scenario: &Scenario) -> String {
     let cluster = &scenario.cluster;
     format!(
         "{name}: {} ({}, window {}), {}, seed {}\n",
-        counted(u64::from(cluster.nodes), "member"),
+        count_with_noun(u64::from(cluster.nodes), "member"),
         cluster.quorum,
         cluster.window,
-        counted(u64::from(cluster.clients), "client"),
+        count_with_noun(u64::from(cluster.clients), "client"),
         scenario.seed
     )
 }
@@ -48,7 +48,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {violation}\n\nWhat mattered\n");
     let draft = Draft::of(scenario);
-    let lines = draft.lines();
+    let lines = draft.removable_lines();
     if lines.len() > TRIED_LINES_MAX {
         return text
             + &format!(
@@ -59,7 +59,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     let expected = (violation.oracle, violation.property());
     let mut fails_without = |line: usize| {
         let Some(without) = draft.without_lines(&[line]).read() else { return false };
-        let violation = run_caught(&mut |scenario| world.run(scenario), &without).violation;
+        let violation = run_catching_panics(&mut |scenario| world.run(scenario), &without).violation;
         violation.is_some_and(|violation| (violation.oracle, violation.property()) == expected)
     };
     let needed: Vec<usize> = lines.into_iter().filter(|line| !fails_without(*line)).collect();
@@ -73,7 +73,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
 }
 
 fn verdict(outcome: &Outcome) -> String {
-    let end = timestamp(outcome.ended);
+    let end = timestamp(outcome.end_time);
     match &outcome.violation {
         Some(violation) => {
             format!("  {} VIOLATION of {}: {}\n", timestamp(violation.time), violation.oracle, violation.text)
@@ -88,7 +88,7 @@ fn timestamp(time: iosdb_core::Time) -> String {
 }
 
 /// Formats a count with its noun, as in `1 member` or `3 members`.
-fn counted(number: u64, noun: &str) -> String {
+fn count_with_noun(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 

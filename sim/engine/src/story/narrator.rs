@@ -1,6 +1,6 @@
 //! Chooses the events that deserve a sentence, and summarizes the events in between.
 
-use super::{counted, timestamp};
+use super::{count_with_noun, timestamp};
 use crate::{
     scenario::{Action, Endpoint, Scenario, argument::Keyword},
     world::{
@@ -20,7 +20,7 @@ const DETAILED_OPERATIONS_MAX: u32 = 12;
 /// The number of recent events that are kept in case a violation follows.
 const RECENT_EVENTS_MAX: usize = 4000;
 /// The maximum number of recent events (steps) that are printed for a violation.
-const LAST_STEPS: usize = 16;
+const LAST_STEPS_MAX: usize = 16;
 /// The maximum length of a printed step.
 const STEP_WIDTH: usize = 160;
 /// If fewer steps than this concern the index that a violation mentions, the latest steps of the members that it
@@ -32,15 +32,15 @@ const INDEX_STEPS_MIN: usize = 4;
 pub(super) struct Narrator {
     text: String,
     /// Whether every operation and every chosen batch is described, because there are few.
-    in_detail: bool,
+    is_detailed: bool,
     summary: Summary,
     /// The view of the latest chosen batch.
-    chosen_in: Option<View>,
+    last_chosen_view: Option<View>,
     /// Members that started since the last sentence, and the time of the first start.
-    started: Vec<NodeId>,
+    started_members: Vec<NodeId>,
     first_start: Time,
     /// The latest events as trace lines, in case the next one is a violation.
-    recent: VecDeque<(Time, String)>,
+    recent_events: VecDeque<(Time, String)>,
 }
 
 /// Counts of the events since the last sentence, for the next summary.
@@ -66,12 +66,12 @@ impl Narrator {
             scenario.plan.iter().filter(|line| matches!(line.action, Action::Client { .. })).count();
         Self {
             text: String::new(),
-            in_detail: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX,
+            is_detailed: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX,
             summary: Summary::default(),
-            chosen_in: None,
-            started: Vec::new(),
+            last_chosen_view: None,
+            started_members: Vec::new(),
             first_start: Time::ZERO,
-            recent: VecDeque::new(),
+            recent_events: VecDeque::new(),
         }
     }
 
@@ -82,10 +82,10 @@ impl Narrator {
         }
         self.remember(time, event);
         if let TraceEvent::Started { node, incarnation: 1 } = event {
-            if self.started.is_empty() {
+            if self.started_members.is_empty() {
                 self.first_start = time;
             }
-            self.started.push(*node);
+            self.started_members.push(*node);
             return;
         }
         if let Some(sentence) = self.sentence(event) {
@@ -95,10 +95,10 @@ impl Narrator {
     }
 
     fn remember(&mut self, time: Time, event: &TraceEvent) {
-        if self.recent.len() >= RECENT_EVENTS_MAX {
-            self.recent.pop_front();
+        if self.recent_events.len() >= RECENT_EVENTS_MAX {
+            self.recent_events.pop_front();
         }
-        self.recent.push_back((time, event.to_string().trim().to_string()));
+        self.recent_events.push_back((time, event.to_string().trim().to_string()));
     }
 
     /// Prints the latest events of the members that a violation mentions.
@@ -114,9 +114,9 @@ impl Narrator {
         let index = index_in(violation);
         let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
         let mut last: Vec<&(Time, String)> =
-            self.recent.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_STEPS).collect();
+            self.recent_events.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_STEPS_MAX).collect();
         if last.len() < INDEX_STEPS_MIN {
-            last = self.recent.iter().rev().filter(is_relevant).take(LAST_STEPS).collect();
+            last = self.recent_events.iter().rev().filter(is_relevant).take(LAST_STEPS_MAX).collect();
         }
         last.reverse();
         let mut text = String::from("\nThe last steps\n");
@@ -139,18 +139,18 @@ impl Narrator {
 
     /// Writes the summary that must precede the next sentence.
     fn write_summary(&mut self) {
-        if !self.started.is_empty() {
-            let names: Vec<String> = std::mem::take(&mut self.started).iter().map(NodeId::to_string).collect();
+        if !self.started_members.is_empty() {
+            let names: Vec<String> = std::mem::take(&mut self.started_members).iter().map(NodeId::to_string).collect();
             self.write_sentence(
                 self.first_start,
-                &format!("{} {}.", list(&names), if names.len() == 1 { "starts" } else { "start" }),
+                &format!("{} {}.", join_names(&names), if names.len() == 1 { "starts" } else { "start" }),
             );
         }
-        if self.in_detail && !self.summary.chosen.is_empty() {
+        if self.is_detailed && !self.summary.chosen.is_empty() {
             let chosen = std::mem::take(&mut self.summary.chosen);
-            let view = self.chosen_in.map(|view| format!(" in view {view}")).unwrap_or_default();
+            let view = self.last_chosen_view.map(|view| format!(" in view {view}")).unwrap_or_default();
             let pronoun = if chosen.len() == 1 { "it" } else { "each" };
-            let sentence = format!("({}{view}: a quorum holds {pronoun} durably)", indexes(&chosen));
+            let sentence = format!("({}{view}: a quorum holds {pronoun} durably)", format_chosen(&chosen));
             writeln!(self.text, "{:>18}{sentence}", "").expect("writing to a string cannot fail");
         }
         if let Some(line) = std::mem::take(&mut self.summary).into_line() {
@@ -160,10 +160,10 @@ impl Narrator {
 
     fn sentence(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::Noted { node, note } => self.describe_note(*node, note),
+            TraceEvent::NodeNote { node, note } => self.describe_note(*node, note),
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
-                self.chosen_in = Some(*view);
+                self.last_chosen_view = Some(*view);
                 None
             }
             TraceEvent::Lost { why, .. } => {
@@ -172,17 +172,17 @@ impl Narrator {
                     Loss::CutOff => self.summary.cut_off += 1,
                     Loss::Damaged => self.summary.damaged += 1,
                     Loss::LinkFull => self.summary.overflowed += 1,
-                    Loss::Down | Loss::Gone | Loss::Full => {}
+                    Loss::ReceiverDown | Loss::ConnectionClosed | Loss::ReceiverFull => {}
                 }
                 None
             }
-            TraceEvent::Stuck { .. } => {
+            TraceEvent::HeldByClog { .. } => {
                 self.summary.stuck += 1;
                 None
             }
-            TraceEvent::Begun { .. }
-            | TraceEvent::Ended { .. }
-            | TraceEvent::ClientNoted { .. }
+            TraceEvent::OperationBegan { .. }
+            | TraceEvent::OperationEnded { .. }
+            | TraceEvent::ClientNote { .. }
             | TraceEvent::Claim { .. }
             | TraceEvent::ClientCrashed { .. } => self.describe_client_event(event),
             other => describe_fault(other),
@@ -191,7 +191,7 @@ impl Narrator {
 
     fn describe_note(&mut self, node: NodeId, note: &Note) -> Option<String> {
         Some(match note {
-            Note::Candidate { view } => format!("{node} stands for view {view}."),
+            Note::Candidate { view } => format!("{node} campaigns for view {view}."),
             Note::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
@@ -206,7 +206,10 @@ impl Narrator {
             }
             Note::Opened { unknown, loss, .. } if *unknown > 0 || *loss => {
                 let lost = if *loss { ", and an unknown number of other records is lost" } else { "" };
-                format!("{node} opens with {} unreadable except for the id{lost}.", counted(*unknown, "record"))
+                format!(
+                    "{node} opens with {} of which only the id is readable{lost}.",
+                    count_with_noun(*unknown, "record")
+                )
             }
             Note::SnapshotTaken { .. } => {
                 self.summary.snapshots += 1;
@@ -222,13 +225,13 @@ impl Narrator {
 
     fn describe_client_event(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::Begun { client, number, request, .. } if self.in_detail => {
+            TraceEvent::OperationBegan { client, number, request, .. } if self.is_detailed => {
                 return Some(format!("c{client} asks: {request} (c{client}.{number})."));
             }
-            TraceEvent::Ended { client, number, outcome, why } => {
-                if self.in_detail {
+            TraceEvent::OperationEnded { client, number, outcome, why } => {
+                if self.is_detailed {
                     let why = why.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-                    return Some(format!("c{client}.{number} has its answer: {}{why}.", Reply(outcome)));
+                    return Some(format!("c{client}.{number} ends: {}{why}.", Reply(outcome)));
                 }
                 match outcome {
                     Outcome::Done { .. } => self.summary.answered += 1,
@@ -241,8 +244,8 @@ impl Narrator {
                     "c{client}'s process dies with all pending operations, and a new one replaces it."
                 ));
             }
-            TraceEvent::Claim { client, text, .. } if self.in_detail => return Some(format!("c{client} {text}.")),
-            TraceEvent::ClientNoted { note: ClientNote::Retried { .. }, .. } => self.summary.retries += 1,
+            TraceEvent::Claim { client, text, .. } if self.is_detailed => return Some(format!("c{client} {text}.")),
+            TraceEvent::ClientNote { note: ClientNote::Retried { .. }, .. } => self.summary.retries += 1,
             _ => {}
         }
         None
@@ -261,12 +264,12 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
             if lost + kept + torn == 0 {
                 return None;
             }
-            format!("Unsynced data of {node}: {} lost, {kept} kept, {torn} torn.", counted(*lost, "write"))
+            format!("Unsynced data of {node}: {} lost, {kept} kept, {torn} torn.", count_with_noun(*lost, "write"))
         }
         TraceEvent::OutputsDropped { node, outputs } => {
             format!(
                 "This happens in the middle of a step: {} of {node} will never be performed.",
-                counted(*outputs as u64, "output")
+                count_with_noun(*outputs as u64, "output")
             )
         }
         TraceEvent::Fenced { node, fault } => format!("{node} stops itself: {fault}."),
@@ -275,20 +278,20 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
             return None;
         }
         TraceEvent::Paused { end } => format!("{end} is paused: it processes no input while time continues."),
-        TraceEvent::Resumed { end } => format!("{end} continues where it was."),
+        TraceEvent::Resumed { end } => format!("{end} resumes."),
         TraceEvent::SyncFailed { node, error, .. } => format!("A disk operation of {node} fails: {error}."),
-        TraceEvent::CutOff { links, .. } => format!("Messages {} are lost from now on.", routes(links)),
+        TraceEvent::CutOff { links, .. } => format!("Messages {} are lost from now on.", format_links(links)),
         TraceEvent::CutEnded { block: Some(_) } => "A cut is over.".to_string(),
-        TraceEvent::Clogged { links, .. } => format!("Messages {} are held back from now on.", routes(links)),
+        TraceEvent::Clogged { links, .. } => format!("Messages {} are held back from now on.", format_links(links)),
         TraceEvent::ClogEnded { .. } => "A clog is over: the held messages arrive at once and in order.".to_string(),
-        TraceEvent::PrioritiesChanged { behind } => return priority_delays(behind),
+        TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => text.story.clone(),
-        TraceEvent::Refused { node, why } => format!("{node} refuses to start: {why}."),
+        TraceEvent::StartRefused { node, why } => format!("{node} refuses to start: {why}."),
         TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("{node}'s {} is as fast as before.", what.word()),
         TraceEvent::Slowed { node, what, by } => format!("{node}'s {} becomes slower by {by}.", what.word()),
         TraceEvent::Healed { nodes } => {
-            format!("The faults are over: {nodes} heal for good, and everything else stays as it is.")
+            format!("The faults are over: {nodes} heal permanently, and everything else stays as it is.")
         }
         TraceEvent::NoEffect { line } => format!("Line {} of the plan has no effect.", line + 1),
         _ => return None,
@@ -322,7 +325,7 @@ fn is_member(word: &str) -> bool {
 }
 
 /// Formats links, grouping senders with the same receivers.
-fn routes(links: &[(Endpoint, Endpoint)]) -> String {
+fn format_links(links: &[(Endpoint, Endpoint)]) -> String {
     let mut by_sender: BTreeMap<Endpoint, BTreeSet<Endpoint>> = BTreeMap::new();
     for (from, to) in links {
         by_sender.entry(*from).or_default().insert(*to);
@@ -333,7 +336,7 @@ fn routes(links: &[(Endpoint, Endpoint)]) -> String {
     }
     let route = |(to, from): (&&BTreeSet<Endpoint>, &Vec<String>)| {
         let to: Vec<String> = to.iter().map(Endpoint::to_string).collect();
-        format!("from {} to {}", list(from), list(&to))
+        format!("from {} to {}", join_names(from), join_names(&to))
     };
     by_receivers.iter().map(route).collect::<Vec<_>>().join(", and ")
 }
@@ -344,7 +347,7 @@ fn priority_delays(delays: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
     for (link, by) in delays {
         by_delay.entry(*by).or_default().push(*link);
     }
-    let parts: Vec<String> = by_delay.iter().map(|(by, links)| format!("{} by {by}", routes(links))).collect();
+    let parts: Vec<String> = by_delay.iter().map(|(by, links)| format!("{} by {by}", format_links(links))).collect();
     match parts.is_empty() {
         true => Some("All messages have the same priority from now on.".to_string()),
         false => Some(format!("From now on messages are delayed: {}.", parts.join("; "))),
@@ -352,14 +355,14 @@ fn priority_delays(delays: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
 }
 
 /// Formats chosen indexes, as in `index 3 is chosen` or `indexes 3 to 9 are chosen`. Gaps in the range are ignored.
-fn indexes(chosen: &[Index]) -> String {
+fn format_chosen(chosen: &[Index]) -> String {
     match (chosen.iter().min(), chosen.iter().max()) {
         (Some(first), Some(last)) if first < last => format!("indexes {first} to {last} are chosen"),
         (first, _) => format!("index {} is chosen", first.copied().unwrap_or(Index::ZERO)),
     }
 }
 
-fn list(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     match names {
         [] => String::new(),
         [one] => one.clone(),
@@ -380,7 +383,7 @@ impl Summary {
             }
         }
         if !self.chosen.is_empty() {
-            parts.push(indexes(&self.chosen));
+            parts.push(format_chosen(&self.chosen));
         }
         for (number, one, many) in [
             (self.retries, "retry", "retries"),

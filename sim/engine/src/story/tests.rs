@@ -25,11 +25,11 @@ fn events_are_described_in_order() {
     assert_eq!(story.outcome.violation, None);
     assert_contains_in_order(
         &story,
-        &["a test: 3 members (majority, window 8), 2 clients, seed 0", "What happened", "start.", "stands for view"],
+        &["a test: 3 members (majority, window 8), 2 clients, seed 0", "What happened", "start.", "campaigns for view"],
     );
     assert_contains_in_order(
         &story,
-        &["leads view", "c0 asks: put k v (c0.1).", "chosen in view", "c0.1 has its answer: ok @ revision 1."],
+        &["leads view", "c0 asks: put k v (c0.1).", "chosen in view", "c0.1 ends: ok @ revision 1."],
     );
     assert_contains_in_order(
         &story,
@@ -70,7 +70,7 @@ fn link_and_clock_faults_are_described() {
     );
     assert_contains_in_order(
         &story,
-        &["n1's clock leaps ahead by 2s.", "n2's machine sets its clock back by 30ms: for n2 it stands still"],
+        &["n1's clock jumps ahead by 2s.", "n2's machine sets its clock back by 30ms: for n2 it stands still"],
     );
     assert_contains_in_order(&story, &["lost on"]);
 }

@@ -3,7 +3,7 @@
 use iosdb_core::{
     CallerRef, Configuration, Revision, Time,
     backup::RestoredLeases,
-    service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service},
+    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service},
 };
 use iosdb_store::Store;
 use std::fmt::Debug;
@@ -65,7 +65,7 @@ macro_rules! delegate {
 }
 
 impl Service for AnyService {
-    fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>) {
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         delegate!(self, service => service.apply(at, request, reply));
     }
 
@@ -77,7 +77,7 @@ impl Service for AnyService {
         delegate!(self, service => service.revision())
     }
 
-    fn advance(&mut self, at: &Applied) {
+    fn advance(&mut self, at: &ApplyContext) {
         delegate!(self, service => service.advance(at));
     }
 
@@ -85,14 +85,14 @@ impl Service for AnyService {
         delegate!(self, service => service.next_expiry())
     }
 
-    fn anticipate<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
+    fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
         if let AnyService::Store(store) = self {
-            store.anticipate(requests);
+            store.prefetch(requests);
         }
     }
 
-    fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        delegate!(self, service => service.abridge(reply, brief));
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        delegate!(self, service => service.write_brief_reply(reply, brief));
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {

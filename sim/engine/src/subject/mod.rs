@@ -4,7 +4,7 @@ mod any_service;
 mod model_check;
 
 pub(crate) use any_service::AnyService;
-pub(crate) use model_check::{Call, Model};
+pub(crate) use model_check::{ClientOperation, Model};
 
 use crate::choice::{Chooser, Stream};
 
@@ -23,19 +23,19 @@ pub struct Random {
     choose: Chooser,
     client: u8,
     number: u32,
-    drawn: u64,
+    draws: u64,
 }
 
 impl Random {
     pub(crate) fn new(choose: Chooser, client: u8, number: u32) -> Self {
-        Self { choose, client, number, drawn: 0 }
+        Self { choose, client, number, draws: 0 }
     }
 
     /// A number from 0 to `limit` - 1. Panics if `limit` is 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         assert!(limit > 0, "there is no number below 0");
-        self.drawn += 1;
-        let words = [u64::from(self.client), u64::from(self.number), self.drawn];
+        self.draws += 1;
+        let words = [u64::from(self.client), u64::from(self.number), self.draws];
         self.choose.between(0, limit - 1, Stream::Request, &words)
     }
 

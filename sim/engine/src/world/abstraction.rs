@@ -51,7 +51,7 @@ fn position(process: &Process, ghost: &Ghost, promises: &[View]) -> u64 {
         Some(_) if !process.is_running() => 2,
         Some(_) => 3,
     };
-    let accepted = ghost.accepted_last(process.id, ghost.chosen_prefix().next());
+    let accepted = ghost.last_accepted_view(process.id, ghost.chosen_prefix().next());
     let parts = [process.leading.map_or(NONE, rank), rank(ghost.promised(process.id)), accepted.map_or(NONE, rank)];
     parts.into_iter().fold(run_state, |position, part| position << 2 | part)
 }

@@ -1,6 +1,6 @@
 //! The availability oracle: a healthy part of the cluster must serve clients while faults continue elsewhere.
 //!
-//! A *healthy set* (`core` in the code) is a set of members that contains a quorum of each phase. Each of these members
+//! A *healthy set* is a set of members that contains a quorum of each phase. Each of these members
 //! runs on working hardware with a complete log, and every link among them delivers in time. An event that breaks these
 //! conditions for a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs
 //! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. While nothing
@@ -44,45 +44,45 @@ const CHECKS_PER_TIMEOUT: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct Availability {
     /// When the cluster is checked next.
-    next: Time,
+    next_check_at: Time,
     /// The digests of the large batches that members have received.
-    large: BTreeSet<Digest>,
+    large_batches: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
     nodes: usize,
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
     /// paired with itself) records the disturbances of the members themselves.
-    disturbed: Vec<Time>,
+    disturbed_until: Vec<Time>,
     /// The last leader that a phase 2 quorum followed, and when that was observed.
     last_leader: (Option<NodeId>, Time),
-    members: Vec<MemberService>,
+    members: Vec<MemberActivity>,
 }
 
 /// Tracks how one member serves its clients.
 #[derive(Clone, Debug, Default)]
-struct MemberService {
+struct MemberActivity {
     /// When the member last followed a leader that had a quorum.
-    followed: Time,
+    last_followed_at: Time,
     /// When the member last led.
-    led: Time,
+    last_led_at: Time,
     /// When the member last sent or received bulk data.
-    transferred: Time,
+    last_transfer_at: Time,
     /// Requests without an answer.
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingRequest>,
     /// Whether the member has served a request since the cluster was last checked.
-    serves: bool,
+    has_served: bool,
     /// For each [`RequestKind`]: the refusals since the member last served such a request.
     refusals: [Option<RefusalStreak>; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct PendingRequest {
     connection: ConnectionId,
     key: RequestKey,
     kind: Option<RequestKind>,
     since: Time,
     /// The number of requests that were waiting in the whole cluster when this one arrived.
-    ahead: usize,
+    requests_ahead: usize,
 }
 
 /// Consecutive refusals with no long pause between them.
@@ -116,19 +116,19 @@ impl RequestKind {
 impl Availability {
     pub(super) fn reset(&mut self, nodes: u8) {
         self.nodes = usize::from(nodes);
-        (self.next, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
-        self.large.clear();
-        self.disturbed.clear();
-        self.disturbed.resize(self.nodes * self.nodes, Time::ZERO);
+        (self.next_check_at, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
+        self.large_batches.clear();
+        self.disturbed_until.clear();
+        self.disturbed_until.resize(self.nodes * self.nodes, Time::ZERO);
         self.members.clear();
-        self.members.resize_with(self.nodes, MemberService::default);
+        self.members.resize_with(self.nodes, MemberActivity::default);
     }
 
     /// Marks the link as disturbed until the given time.
     #[inline]
     pub(super) fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
         let position = usize::from(from.0) * self.nodes + usize::from(to.0);
-        self.disturbed[position] = self.disturbed[position].max(until);
+        self.disturbed_until[position] = self.disturbed_until[position].max(until);
     }
 
     /// Marks the member as disturbed until the given time.
@@ -138,7 +138,7 @@ impl Availability {
     }
 
     /// Called when a member's process has ended, which closes its connections.
-    pub(super) fn stopped(&mut self, id: NodeId, now: Time) {
+    pub(super) fn on_stop(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].waiting.clear();
         self.disturb(id, now);
     }
@@ -149,19 +149,19 @@ impl Availability {
         // request key as the request that it asks about.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
-            let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
+            let waiting = PendingRequest { connection, key, kind, since: now, requests_ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
     }
 
     /// Records that the member sends or receives bulk data.
-    pub(super) fn transferred(&mut self, id: NodeId, now: Time) {
-        self.members[usize::from(id.0)].transferred = now;
+    pub(super) fn on_bulk_transfer(&mut self, id: NodeId, now: Time) {
+        self.members[usize::from(id.0)].last_transfer_at = now;
     }
 
     /// Records the large batches in a message that arrives.
     pub(super) fn observe_bulk(&mut self, message: &PeerMessage) {
-        let mut see = |batch: &Batch| self.large.extend(batch.is_large().then(|| batch.digest()));
+        let mut see = |batch: &Batch| self.large_batches.extend(batch.is_large().then(|| batch.digest()));
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => see(batch),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
@@ -172,24 +172,24 @@ impl Availability {
     }
 
     /// Records that the member executes a batch. A large batch counts as bulk data, because the disks had to move it.
-    pub(super) fn executed(&mut self, id: NodeId, digest: Digest, now: Time) {
-        if self.large.contains(&digest) {
-            self.transferred(id, now);
+    pub(super) fn on_execute(&mut self, id: NodeId, digest: Digest, now: Time) {
+        if self.large_batches.contains(&digest) {
+            self.on_bulk_transfer(id, now);
         }
     }
 
     /// Forgets a connection's waiting requests when the member learns that the connection is closed.
-    pub(super) fn closed(&mut self, id: NodeId, connection: ConnectionId) {
+    pub(super) fn on_close(&mut self, id: NodeId, connection: ConnectionId) {
         self.members[usize::from(id.0)].waiting.retain(|waiting| waiting.connection != connection);
     }
 
     /// The number of requests that wait in the whole cluster.
     fn queue_length(&self) -> usize {
-        self.members.iter().map(|service| service.waiting.len()).sum()
+        self.members.iter().map(|activity| activity.waiting.len()).sum()
     }
 
     fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
-        self.disturbed[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
+        self.disturbed_until[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
     }
 }
 
@@ -209,9 +209,9 @@ impl World {
 
     /// Marks a member as disturbed if a disk operation is slow.
     #[inline]
-    pub(super) fn observe_disk_latency(&mut self, id: NodeId, takes: Span) {
-        if takes.0 > self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
-            let until = self.queue.now() + takes;
+    pub(super) fn observe_disk_latency(&mut self, id: NodeId, latency: Span) {
+        if latency.0 > self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
+            let until = self.queue.now() + latency;
             self.availability.disturb(id, until);
         }
     }
@@ -219,17 +219,18 @@ impl World {
     /// A set of members that contains a quorum of each phase and has been undisturbed since `since`. Empty if no such
     /// set is found.
     fn healthy_set(&self, since: Time) -> NodeSet {
-        let is_quiet = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
-        let mut core: NodeSet =
-            self.processes.iter().map(|process| process.id).filter(|id| is_quiet(*id, *id)).collect();
+        let is_undisturbed = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
+        let mut healthy: NodeSet =
+            self.processes.iter().map(|process| process.id).filter(|id| is_undisturbed(*id, *id)).collect();
         loop {
-            let disturbances =
-                |id: &NodeId| core.iter().filter(|other| !is_quiet(*id, *other) || !is_quiet(*other, *id)).count();
-            let Some(worst) = core.iter().max_by_key(disturbances).filter(|id| disturbances(id) > 0) else { break };
-            core = core.without(worst);
+            let disturbances = |id: &NodeId| {
+                healthy.iter().filter(|other| !is_undisturbed(*id, *other) || !is_undisturbed(*other, *id)).count()
+            };
+            let Some(worst) = healthy.iter().max_by_key(disturbances).filter(|id| disturbances(id) > 0) else { break };
+            healthy = healthy.without(worst);
         }
         let quorums = self.latest_configuration().quorums();
-        if quorums.has_phase1_quorum(core) && quorums.has_phase2_quorum(core) { core } else { NodeSet::EMPTY }
+        if quorums.has_phase1_quorum(healthy) && quorums.has_phase2_quorum(healthy) { healthy } else { NodeSet::EMPTY }
     }
 
     /// The configuration of the latest epoch that a member has entered.
@@ -272,10 +273,10 @@ impl World {
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
         let options = &self.scenario.cluster.options;
         let majority = configuration.members().len() / 2 + 1;
-        let larger = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
+        let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &self.scenario.network;
         let late_copies = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
-        options.election_timeout.times((4 + larger as u64) * 2)
+        options.election_timeout.times((4 + extra_attempts as u64) * 2)
             + lease
             + self.resend_time(configuration.window())
             + late_copies
@@ -284,10 +285,10 @@ impl World {
     /// How long a leader takes to resend this many proposals. If a link's queue drops some, the retries back off up to
     /// an election timeout.
     fn resend_time(&self, proposals: u64) -> Span {
-        let arriving = RESEND_MAX.min(u64::from(self.scenario.network.queue));
+        let per_retry = RESEND_MAX.min(u64::from(self.scenario.network.queue));
         let Options { heartbeat, election_timeout, .. } = self.scenario.cluster.options;
-        let interval = if arriving < RESEND_MAX { election_timeout } else { heartbeat.times(2) };
-        interval.times(proposals / arriving)
+        let interval = if per_retry < RESEND_MAX { election_timeout } else { heartbeat.times(2) };
+        interval.times(proposals / per_retry)
     }
 
     /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
@@ -298,13 +299,13 @@ impl World {
     /// together: if they are lost, requests wait until the last no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
-        let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
-        let waiting = requests.map(|pending| pending.ahead).fold(self.availability.queue_length(), usize::max);
+        let requests = self.availability.members.iter().flat_map(|activity| &activity.waiting);
+        let waiting = requests.map(|pending| pending.requests_ahead).fold(self.availability.queue_length(), usize::max);
         let windows = waiting as u64 / self.scenario.cluster.window;
         let queue = Span(election_timeout.0 / 2).times(windows);
         let retry = heartbeat.times(2);
-        let delegates = if let Delegate::Rotate(most) = delegate { u64::from(*most) } else { 1 };
-        let may_end_epoch = self.outcome.counters.get(Counter::ChangesAsked) > 0;
+        let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
+        let may_end_epoch = self.outcome.counters.get(Counter::ChangesRequested) > 0;
         let resend_time =
             if may_end_epoch { self.resend_time(self.latest_configuration().window()) } else { Span::ZERO };
         (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
@@ -315,14 +316,15 @@ impl World {
     /// Checks the cluster if a check is due.
     #[inline]
     pub(super) fn check_availability(&mut self) {
-        if self.now() >= self.availability.next {
-            self.check_service();
+        if self.now() >= self.availability.next_check_at {
+            self.check_cluster();
         }
     }
 
-    fn check_service(&mut self) {
+    fn check_cluster(&mut self) {
         let now = self.now();
-        self.availability.next = now + Span(self.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
+        self.availability.next_check_at =
+            now + Span(self.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
         let mut running = Vec::with_capacity(self.processes.len());
         for process in &self.processes {
             let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
@@ -354,27 +356,28 @@ impl World {
         if let Some(leader) = running.iter().find(has_quorum) {
             self.availability.last_leader = (Some(leader.node), now);
             for id in followers(leader).iter() {
-                self.availability.members[usize::from(id.0)].followed = now;
+                self.availability.members[usize::from(id.0)].last_followed_at = now;
             }
         }
         let bound = self.election_bound();
-        let core = self.healthy_set(now - bound);
-        if core.is_empty() {
+        let healthy = self.healthy_set(now - bound);
+        if healthy.is_empty() {
             return;
         }
         self.outcome.checks.count(Oracle::Availability);
-        let (leader, seen) = self.availability.last_leader;
-        if now.since(seen) > bound {
+        let (leader, last_seen_at) = self.availability.last_leader;
+        if now.since(last_seen_at) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
-            let text = format!("nothing disturbed {core}, but nobody has led for {bound}: {state:?}");
+            let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }
-        let followed = |id: NodeId| self.availability.members[usize::from(id.0)].followed;
-        if let Some(leader) = leader.filter(|leader| core.contains(*leader))
-            && let Some(lost) = core.iter().find(|id| now.since(followed(*id)) > bound)
+        let last_followed_at = |id: NodeId| self.availability.members[usize::from(id.0)].last_followed_at;
+        if let Some(leader) = leader.filter(|leader| healthy.contains(*leader))
+            && let Some(straggler) = healthy.iter().find(|id| now.since(last_followed_at(*id)) > bound)
         {
-            let text = format!("nothing disturbed {core}, but {lost} has not followed its leader {leader} for {bound}");
+            let text =
+                format!("{healthy} was healthy, but {straggler} has not followed its leader {leader} for {bound}");
             self.report_violation(Oracle::Availability, text);
         }
     }
@@ -382,31 +385,33 @@ impl World {
     fn check_answers(&mut self, now: Time) {
         let timeout = self.answer_bound();
         let failover = timeout + self.election_bound();
-        let core = self.healthy_set(now - timeout);
-        self.mark_service(core, now - timeout);
+        let healthy = self.healthy_set(now - timeout);
+        self.mark_served_during_faults(healthy, now - timeout);
         let cluster = &self.scenario.cluster;
-        let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
+        let bulk_wait_max = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
         let is_overloaded = self.commits_one_by_one();
-        let is_replaced = !self.healthy_set(now - failover).is_empty();
+        let has_healthy_set = !self.healthy_set(now - failover).is_empty();
         for position in 0..self.processes.len() {
             self.postpone_answers(position, now);
             let id = self.processes[position].id;
-            let service = &mut self.availability.members[position];
+            let activity = &mut self.availability.members[position];
             if self.processes[position].leading.is_some() {
-                service.led = now;
+                activity.last_led_at = now;
             }
-            let checked = service.waiting.iter().filter(|pending| !is_overloaded || pending.kind.is_none());
-            let since = |pending: &Waiting| match pending.kind {
-                Some(RequestKind::Command) => service.transferred.clamp(pending.since, pending.since + behind_bulk),
+            let checked = activity.waiting.iter().filter(|pending| !is_overloaded || pending.kind.is_none());
+            let since = |pending: &PendingRequest| match pending.kind {
+                Some(RequestKind::Command) => {
+                    activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max)
+                }
                 _ => pending.since,
             };
             let Some(oldest) = checked.min_by_key(|pending| since(pending)) else { continue };
             let waits_for = |bound| now.since(since(oldest)) > bound;
-            let text = if now.since(since(oldest).max(service.led)) > timeout {
+            let text = if now.since(since(oldest).max(activity.last_led_at)) > timeout {
                 format!("{id} does not lead, but has not answered a request for {timeout}: {oldest:?}")
-            } else if core.contains(id) && waits_for(timeout) {
-                format!("nothing disturbed {core}, but {id} has not answered a request for {timeout}: {oldest:?}")
-            } else if is_replaced && waits_for(failover) {
+            } else if healthy.contains(id) && waits_for(timeout) {
+                format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {oldest:?}")
+            } else if has_healthy_set && waits_for(failover) {
                 format!(
                     "{id} cannot serve, but others can, and it has not answered a request for \
                      {failover}: {oldest:?}"
@@ -446,29 +451,29 @@ impl World {
         window == 1 && (max_batch == 1 || max_batch_bytes < 2 * (workload.value as usize + 100))
     }
 
-    fn mark_service(&mut self, core: NodeSet, since: Time) {
-        let served = self.availability.members.iter_mut().map(|service| std::mem::take(&mut service.serves));
-        let serves = served
+    fn mark_served_during_faults(&mut self, healthy: NodeSet, since: Time) {
+        let served = self.availability.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
+        let has_served = served
             .enumerate()
-            .fold(false, |any, (position, serves)| any | (serves && core.contains(NodeId(position as u8))));
-        let is_disturbed = self.availability.disturbed.iter().any(|at| *at > since);
-        sometimes!(self.outcome, ServedBesideFaults, serves && is_disturbed && self.phase == Phase::Safety);
+            .fold(false, |any, (position, has_served)| any | (has_served && healthy.contains(NodeId(position as u8))));
+        let is_disturbed = self.availability.disturbed_until.iter().any(|at| *at > since);
+        sometimes!(self.outcome, ServedDuringFaults, has_served && is_disturbed && self.phase == Phase::Safety);
     }
 
     /// Checks a member's answer to a request, and tracks its refusals.
     pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let now = self.now();
         let (leader, _) = self.availability.last_leader;
-        let service = &mut self.availability.members[usize::from(id.0)];
-        let is_answered = |pending: &Waiting| (pending.connection, pending.key) == (connection, response.key());
+        let activity = &mut self.availability.members[usize::from(id.0)];
+        let is_answered = |pending: &PendingRequest| (pending.connection, pending.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
-        let Some(position) = service.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
-        let Some(kind) = service.waiting.remove(position).kind else { return };
+        let Some(position) = activity.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
+        let Some(kind) = activity.waiting.remove(position).kind else { return };
         if let RequestKey::Write(..) = response.key() {
             // One answer serves all attempts of a write on a connection.
-            service.waiting.retain(|pending| !is_answered(pending));
+            activity.waiting.retain(|pending| !is_answered(pending));
         }
-        let refusals = &mut service.refusals[kind as usize];
+        let refusals = &mut activity.refusals[kind as usize];
         match response {
             ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(other) }, .. }
                 if *other != id && leader != Some(id) =>
@@ -486,7 +491,7 @@ impl World {
                 self.check_refusals(id, kind, refusal, first);
             }
             ClientResponse::Refused { .. } => {}
-            _ => (*refusals, service.serves) = (None, true),
+            _ => (*refusals, activity.has_served) = (None, true),
         }
     }
 
@@ -496,9 +501,9 @@ impl World {
         if now.since(first) <= bound {
             return;
         }
-        let core = self.healthy_set(now - bound);
-        if core.contains(id) && self.availability.last_leader.0.is_some_and(|leader| core.contains(leader)) {
-            let text = format!("nothing disturbed {core}, but {id} has refused every {kind:?} for {bound}: {refusal}");
+        let healthy = self.healthy_set(now - bound);
+        if healthy.contains(id) && self.availability.last_leader.0.is_some_and(|leader| healthy.contains(leader)) {
+            let text = format!("{healthy} was healthy, but {id} has refused every {kind:?} for {bound}: {refusal}");
             self.report_violation(Oracle::Availability, text);
         }
     }

@@ -12,7 +12,7 @@ use iosdb_core::{
 /// The lowest tag of a backup request.
 const FIRST_TAG: u64 = 1000;
 /// Retry delay and retry limit for a member that has no suitable snapshot.
-const RETRY_AFTER: Span = Span::millis(10);
+const RETRY_DELAY: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 
 /// A backup in progress.
@@ -20,9 +20,9 @@ const RETRIES_MAX: u32 = 100;
 pub struct BackupCopy {
     /// Distinguishes this copy from earlier copies, so that late answers to them are ignored.
     number: u64,
-    from: Option<(NodeId, DurableSnapshot)>,
+    source: Option<(NodeId, DurableSnapshot)>,
     stream: Vec<u8>,
-    blocks: u64,
+    blocks_received: u64,
     retries: u32,
 }
 
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Sends the operator's next request, unless the member is down or paused.
-    pub(super) fn ask_for_backup(&mut self, node: NodeId, request: ClientRequest) {
+    pub(super) fn send_backup_request(&mut self, node: NodeId, request: ClientRequest) {
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && !process.paused {
             self.send_operator_request(node, request);
@@ -61,43 +61,45 @@ impl World {
         }
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                (self.backup.from, self.backup.blocks) = (Some((node, **snapshot)), 0);
+                (self.backup.source, self.backup.blocks_received) = (Some((node, **snapshot)), 0);
                 self.backup.stream.clear();
             }
             ClientResponse::Snapshot { snapshot: None, .. } => {
                 self.backup.retries += 1;
                 if let Some(request) = self.snapshot_request(node).filter(|_| self.backup.retries < RETRIES_MAX) {
-                    self.ask_later(node, RETRY_AFTER, request);
+                    self.schedule_backup_request(node, RETRY_DELAY, request);
                 }
                 return;
             }
             ClientResponse::SnapshotBlock { payload, .. } => {
                 self.backup.stream.extend_from_slice(payload);
-                self.backup.blocks += 1;
+                self.backup.blocks_received += 1;
             }
             // The member could not read the block this time, so it is requested again.
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
-        let Some((from, DurableSnapshot { seal, .. })) = self.backup.from.filter(|(from, _)| *from == node) else {
+        let Some((from, DurableSnapshot { seal, .. })) = self.backup.source.filter(|(from, _)| *from == node) else {
             return;
         };
-        if self.backup.blocks < seal.blocks() {
-            let request =
-                ClientRequest::new(self.backup.tag(), Admin::SnapshotBlock { seal, number: self.backup.blocks });
-            return self.ask_later(from, Span::millis(1), request);
+        if self.backup.blocks_received < seal.blocks() {
+            let request = ClientRequest::new(
+                self.backup.tag(),
+                Admin::SnapshotBlock { seal, number: self.backup.blocks_received },
+            );
+            return self.schedule_backup_request(from, Span::millis(1), request);
         }
         self.outcome.marks.insert(Mark::BackupCopied);
         let stream = std::mem::take(&mut self.backup.stream);
         let configuration = self.config.as_ref().expect("set before any node starts").configuration.clone();
         let mut restorer = Restorer::begin_foreign(self.initial_state(&configuration));
-        let is_intact = restorer.take(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
+        let is_intact = restorer.feed(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
         if !is_intact {
             self.report_violation(Oracle::Application, format!("a backup of {node} at {} is damaged", seal.index));
         }
     }
 
-    fn ask_later(&mut self, node: NodeId, pause: Span, request: ClientRequest) {
+    fn schedule_backup_request(&mut self, node: NodeId, pause: Span, request: ClientRequest) {
         let at = self.now() + pause;
         self.queue.put(at, Class::Ready, Scheduled::Backup { node, request: Box::new(request) });
     }

@@ -21,9 +21,9 @@ use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, encode, enc
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The key prefix of the accounts. Their values are numbers.
-const ACCOUNTS: &[u8] = b"account/";
+const ACCOUNT_PREFIX: &[u8] = b"account/";
 /// The key prefix of the pairs of keys that share a lease. The two keys of a pair differ in their last byte.
-const PAIRS: &[u8] = b"pair/";
+const PAIR_PREFIX: &[u8] = b"pair/";
 /// The lowest operation id and lease id that bank clients use.
 const FIRST_ID: u64 = 1 << 60;
 /// The maximum number of requests per client.
@@ -31,16 +31,16 @@ const REQUESTS_MAX: u64 = 40;
 
 /// Whether this is one of the keys that only bank clients change.
 pub fn is_bank_key(key: &[u8]) -> bool {
-    key.starts_with(ACCOUNTS) || key.starts_with(PAIRS)
+    key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX)
 }
 
 /// The progress of a bank client, which moves money between accounts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BankClient {
     /// The number of requests, over all incarnations.
-    begun: u64,
+    requests_begun: u64,
     /// The revision at which the last request reads; `None` if that request is a write.
-    at: Option<Revision>,
+    read_revision: Option<Revision>,
     /// The lease that was requested for the next pair of keys.
     lease: Option<LeaseId>,
 }
@@ -59,10 +59,10 @@ pub struct Ledger {
 impl Ledger {
     /// Records a change of a key. `None` means that it was deleted.
     fn record(&mut self, key: &[u8], value: Option<&[u8]>) {
-        if key.starts_with(ACCOUNTS) {
+        if key.starts_with(ACCOUNT_PREFIX) {
             let amount = value.and_then(|value| str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0);
             self.sum += amount - self.accounts.insert(key.to_vec(), amount).unwrap_or(0);
-        } else if key.starts_with(PAIRS) {
+        } else if key.starts_with(PAIR_PREFIX) {
             let pair = &key[..key.len() - 1];
             if !self.incomplete_pairs.remove(pair) {
                 self.incomplete_pairs.insert(pair.to_vec());
@@ -76,7 +76,7 @@ impl Ledger {
             return Some(format!("the sum of all accounts is {}, so a request took effect in part", self.sum));
         }
         let pair = self.incomplete_pairs.first()?.escape_ascii();
-        Some(format!("of the keys {pair}, which share a lease, only one exists"))
+        Some(format!("only one key of {pair} exists, although both share a lease"))
     }
 
     /// Compares the leases with the state of the member that has executed the latest changes. Returns the violated
@@ -84,16 +84,16 @@ impl Ledger {
     fn lease_violation(&mut self, store: &Store, log_time: Time) -> Option<String> {
         let mut violation = None;
         self.leases.retain(|lease, (key, known_end)| {
-            let end = time_left(store, *lease).map(|left| log_time + left);
+            let end = remaining_ttl(store, *lease).map(|left| log_time + left);
             match (&known_end, end) {
                 (Some(before), Some(end)) if *before != end => {
                     violation = Some(format!("the end of lease {lease} moves from {before} to {end}"));
                 }
                 (Some(before), None) if *before > log_time => {
-                    violation = Some(format!("lease {lease} is over at {log_time}, and not at {before}"));
+                    violation = Some(format!("lease {lease} has expired at {log_time} instead of {before}"));
                 }
                 (_, None) if store.get(key).is_some() => {
-                    violation = Some(format!("lease {lease} is over, and its key {} exists", key.escape_ascii()));
+                    violation = Some(format!("lease {lease} has expired, but its key {} exists", key.escape_ascii()));
                 }
                 _ => {}
             }
@@ -105,7 +105,7 @@ impl Ledger {
 }
 
 /// The remaining TTL of a lease; `None` if it has expired.
-fn time_left(store: &Store, lease: LeaseId) -> Option<Span> {
+fn remaining_ttl(store: &Store, lease: LeaseId) -> Option<Span> {
     let mut reply = Vec::new();
     store.query(&encode_list(&[Operation::ShowLease { lease, keys: false }]), &mut reply);
     match Reply::decode(&reply) {
@@ -121,34 +121,41 @@ impl World {
     /// Starts the transfers of a new client process.
     pub(super) fn begin_transfers(&mut self, client_id: u8) {
         if client_id < self.scenario.workload.bank_clients {
-            self.transfer_later(client_id);
+            self.schedule_transfer(client_id);
         }
     }
 
-    fn transfer_later(&mut self, client_id: u8) {
+    fn schedule_transfer(&mut self, client_id: u8) {
         let client = &mut self.clients[usize::from(client_id)];
-        client.bank_client.begun += 1;
-        let (incarnation, begun) = (client.incarnation, client.bank_client.begun);
-        if begun <= REQUESTS_MAX {
-            let pause =
-                self.choose.span((Span::ZERO, Span::millis(40)), Stream::Transfer, &[u64::from(client_id), begun]);
-            self.queue.put(self.now() + pause, Class::Ready, Scheduled::Transfer { client: (client_id, incarnation) });
+        client.bank_client.requests_begun += 1;
+        let (incarnation, requests_begun) = (client.incarnation, client.bank_client.requests_begun);
+        if requests_begun <= REQUESTS_MAX {
+            let pause = self.choose.span(
+                (Span::ZERO, Span::millis(40)),
+                Stream::Transfer,
+                &[u64::from(client_id), requests_begun],
+            );
+            self.queue.put(
+                self.now() + pause,
+                Class::Ready,
+                Scheduled::BankTransfer { client: (client_id, incarnation) },
+            );
         }
     }
 
     /// Generates a client's next request.
-    pub(super) fn transfer(&mut self, client_id: u8) -> Option<ClientInput> {
+    pub(super) fn next_bank_request(&mut self, client_id: u8) -> Option<ClientInput> {
         if !matches!(self.phase, Phase::Safety) {
             return None;
         }
         let (now, latest) = (self.now(), self.change_log.latest());
         let client = &mut self.clients[usize::from(client_id)];
-        let (number, choose) = (client.bank_client.begun, self.choose);
+        let (number, choose) = (client.bank_client.requests_begun, self.choose);
         let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[u64::from(client_id), number, salt]);
         let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
         let by = draw(1, 100, 2) as i64;
         let withdraw = Operation::Increment { key: &from, by: -by };
-        client.bank_client.at = None;
+        client.bank_client.read_revision = None;
         let kind = if latest < Revision(2) { 0 } else { draw(0, 9, 3) };
         let granted = client.bank_client.lease.take();
         let request = match (granted, kind) {
@@ -166,15 +173,21 @@ impl World {
             }
             _ => {
                 // Stay within the recorded changes: a restored cluster has no revisions before its first change.
-                let max_lookback = (iosdb_checker::history::store::changes(latest) - 1).min(100);
+                let max_lookback = (iosdb_checker::history::store::change_count(latest) - 1).min(100);
                 let at = Revision(draw(latest.0 - max_lookback, latest.0, 5));
-                client.bank_client.at = Some(at);
+                client.bank_client.read_revision = Some(at);
                 let mut end = Vec::new();
-                encode(&[Operation::Range(Range { at, ..Range::new(Keys::with_prefix(ACCOUNTS, b"", &mut end)) })])
+                encode(&[Operation::Range(Range {
+                    at,
+                    ..Range::new(Keys::with_prefix(ACCOUNT_PREFIX, b"", &mut end))
+                })])
             }
         };
-        let execution_mode =
-            if client.bank_client.at.is_some() { ExecutionMode::Read(ReadMode::Leader) } else { ExecutionMode::Write };
+        let execution_mode = if client.bank_client.read_revision.is_some() {
+            ExecutionMode::Read(ReadMode::Leader)
+        } else {
+            ExecutionMode::Write
+        };
         let deadline = now + self.scenario.cluster.client_deadline;
         let payload = request.expect("the request is valid");
         let is_urgent = iosdb_store::is_refresh(&payload);
@@ -195,14 +208,15 @@ impl World {
         if operation.0 < FIRST_ID {
             return false;
         }
-        if let (Some(at), Outcome::Done { reply, .. }) = (self.clients[usize::from(client_id)].bank_client.at, outcome)
+        if let (Some(at), Outcome::Done { reply, .. }) =
+            (self.clients[usize::from(client_id)].bank_client.read_revision, outcome)
         {
             self.outcome.checks.count(Oracle::Transaction);
             let reply = Reply::decode(reply);
             let is_correct = match &reply {
                 Ok(Reply::Outcomes(outcomes)) => match &outcomes[..] {
                     [store::OperationReply::Found(found)] => {
-                        self.change_log.matches_at(at, ACCOUNTS, found.pairs.items())
+                        self.change_log.matches_at(at, ACCOUNT_PREFIX, found.pairs.items())
                     }
                     _ => false,
                 },
@@ -212,10 +226,10 @@ impl World {
                 let text = format!("c{client_id} reads the accounts as they were at revision {at}, and gets {reply:?}");
                 self.report_violation(Oracle::Transaction, text);
             }
-            self.outcome.counters.count(Counter::OldReads);
+            self.outcome.counters.count(Counter::HistoricalReads);
         }
         if matches!(self.phase, Phase::Safety) {
-            self.transfer_later(client_id);
+            self.schedule_transfer(client_id);
         }
         true
     }
@@ -228,7 +242,7 @@ impl World {
         let mut events = List::<Event<'_>>::new(events).items().peekable();
         while let Some(Event { revision, pair, deleted, .. }) = events.next() {
             self.ledger.record(pair.key, (!deleted).then_some(pair.value));
-            if pair.key.starts_with(PAIRS) && !deleted {
+            if pair.key.starts_with(PAIR_PREFIX) && !deleted {
                 self.ledger.leases.entry(pair.metadata.lease).or_insert_with(|| (pair.key.to_vec(), None));
             }
             if events.peek().is_some_and(|next| next.revision == revision) {
@@ -252,7 +266,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{Index, service::Applied};
+    use iosdb_core::{Index, service::ApplyContext};
 
     #[test]
     fn detects_partial_transfer_and_incomplete_pair() {
@@ -270,7 +284,7 @@ mod tests {
 
     /// Executes a request. Returns the lease rule that is violated afterwards, if any.
     fn apply(store: &mut Store, ledger: &mut Ledger, log_time: Time, operation: Operation<'_>) -> Option<String> {
-        let at = Applied { index: Index(1), position: 0, log_time, caller: Default::default() };
+        let at = ApplyContext { index: Index(1), position: 0, log_time, caller: Default::default() };
         store.advance(&at);
         store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
         ledger.lease_violation(store, log_time)
@@ -284,7 +298,7 @@ mod tests {
         for (key, log_time, operation, expected) in [
             ("own", end, Operation::get(b"own"), None),
             ("own", soon, Operation::Refresh { leases: List::new(&leases) }, Some("moves")),
-            ("own", soon, Operation::Revoke { lease }, Some("is over at")),
+            ("own", soon, Operation::Revoke { lease }, Some("has expired at")),
             ("other", end, Operation::get(b"own"), Some("exists")),
         ] {
             let (mut store, mut ledger) = (Store::default(), Ledger::default());

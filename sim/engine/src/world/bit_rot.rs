@@ -3,7 +3,7 @@
 use super::{
     World,
     disk::SECTOR,
-    fault_budget::{RotTarget, SNAPSHOT_HEADER, SNAPSHOT_ROT},
+    fault_budget::{RotTarget, SNAPSHOT_HEADER_BYTES, SNAPSHOT_ROT_BYTES},
     trace_event::FaultText,
 };
 use crate::{
@@ -20,7 +20,8 @@ use iosdb_core::{DiskAction, FileId, NodeId, Timer, journal::Fact};
 impl World {
     /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
     pub(super) fn rot(&mut self, id: NodeId, part: RotPart, index: Option<u64>, damage: Damage) -> bool {
-        let (record, file, (offset, length)) = match self.budget.choose(self.choose, id, part, index, damage) {
+        let (record, file, (offset, length)) = match self.budget.choose_rot_target(self.choose, id, part, index, damage)
+        {
             RotTarget::Nothing => return false,
             RotTarget::Forbidden => {
                 self.outcome.counters.count(Counter::RotRefused);
@@ -30,10 +31,10 @@ impl World {
             RotTarget::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
             RotTarget::Snapshot(file) => {
                 let length =
-                    self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER);
+                    self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER_BYTES);
                 let position =
                     self.choose.between(0, length.saturating_sub(1), Stream::Rot, &[u64::from(id.0), length]);
-                (None, file, (SNAPSHOT_HEADER + position, SNAPSHOT_ROT.min(length - position.min(length))))
+                (None, file, (SNAPSHOT_HEADER_BYTES + position, SNAPSHOT_ROT_BYTES.min(length - position.min(length))))
             }
         };
         let (offset, length) =
@@ -43,7 +44,7 @@ impl World {
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
         self.budget.record_rot(id, record, part, damage, (file, offset, length));
-        sometimes!(self.outcome, RepairedCopyCounts, self.budget.relies_on_repairs());
+        sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
             let (part, damage) = (part.word(), damage.word());
             FaultText {
@@ -66,7 +67,7 @@ impl World {
     fn corrupt(&mut self, id: NodeId, part: RotPart, file: FileId, extent: (u64, u64), damage: Damage) -> bool {
         let (choose, (offset, length)) = (self.choose, extent);
         let disk = &mut self.processes[usize::from(id.0)].disk;
-        let mut bytes = disk.durable(file, offset, length as usize);
+        let mut bytes = disk.read_durable(file, offset, length as usize);
         let bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
         match damage {
             Damage::Bit => flip_bit(&mut bytes, bits(0)),
@@ -82,7 +83,7 @@ impl World {
                 let Some((from, count)) = self.budget.misdirection_source(choose, id, part, file, extent) else {
                     return false;
                 };
-                let other = disk.durable(file, from, count.min(length) as usize);
+                let other = disk.read_durable(file, from, count.min(length) as usize);
                 // A slot of zeros looks like one that was never written; rule 1 of the fault budget restricts that kind
                 // of damage.
                 if other.iter().all(|byte| *byte == 0) {
@@ -96,14 +97,14 @@ impl World {
     }
 
     /// Reports the facts in a completed operation to the ghost. Returns whether any of them is a log record.
-    pub(super) fn made_durable(&mut self, id: NodeId, action: &DiskAction) -> bool {
+    pub(super) fn on_durable(&mut self, id: NodeId, action: &DiskAction) -> bool {
         let now = self.now();
         match action {
             DiskAction::Remove { file: FileId::Segment(_) } => self.outcome.counters.count(Counter::SegmentsRemoved),
             DiskAction::Reuse { .. } => self.outcome.counters.count(Counter::SegmentsReused),
             _ => {}
         }
-        let facts = self.measure_check(|world| world.budget.durable(id, action));
+        let facts = self.measure_check(|world| world.budget.record_durable(id, action));
         if self.listener.is_some() {
             self.trace_durable(id, &facts);
         }
@@ -114,7 +115,7 @@ impl World {
         for fact in facts {
             self.mark_durable(id, &fact);
             let was_chosen = self.listener.is_some() && self.is_chosen(&fact);
-            self.check(|ghost| ghost.durable(now, id, &fact));
+            self.check(|ghost| ghost.on_durable(now, id, &fact));
             if self.listener.is_some() && !was_chosen && self.is_chosen(&fact) {
                 self.trace_chosen(&fact);
             }
@@ -129,11 +130,11 @@ impl World {
         let process = &self.processes[usize::from(id.0)];
         let is_pending = process.paused
             || process.disk.in_flight().next().is_some()
-            || matches!(process.due, Some((_, Timer::Turn)));
+            || matches!(process.deadline, Some((_, Timer::Turn)));
         let Some(node) = process.node.as_ref().filter(|_| !is_pending) else { return };
         let status = node.status();
         if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {
-            self.budget.reported_complete(id);
+            self.budget.record_repair(id);
         }
     }
 }

@@ -11,7 +11,7 @@ use iosdb_core::{
 
 impl World {
     pub(super) fn format(&mut self, configuration: &Configuration) {
-        let state = self.scenario.cluster.restored.then(|| self.backup(configuration));
+        let state = self.scenario.cluster.restored.then(|| self.initial_backup(configuration));
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
             let is_spare = !configuration.members().contains(&id);
@@ -19,7 +19,7 @@ impl World {
             let process = &mut self.processes[position];
             process.is_spare = is_spare;
             for action in actions {
-                self.budget.durable(id, &action);
+                self.budget.record_durable(id, &action);
                 process.disk.apply_now(action);
             }
             let skew = self.scenario.clocks.iter().find(|(node, _)| *node == id);
@@ -32,10 +32,10 @@ impl World {
 
     /// Creates the backup that the cluster starts from: the state of an empty service. Tells the ghost the index at
     /// which the cluster continues.
-    fn backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
+    fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let state = self.initial_state(configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
-        self.ghost().begin(restored.applied(), restored.log_time(), restored.state_hash());
+        self.ghost().begin_from_backup(restored.applied(), restored.log_time(), restored.state_hash());
         state
     }
 
@@ -52,7 +52,7 @@ impl World {
     /// executes the entry that starts a restored cluster.
     pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin
-            && self.ghost().start(index, first)
+            && self.ghost().record_restored_start(index, first)
         {
             self.change_log.begin(Revision(first));
         }
@@ -75,7 +75,7 @@ impl World {
         match state {
             Some(state) => {
                 let restoration = Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, word(1));
-                restoration.expect("an empty state has room to count on").collect()
+                restoration.expect("the counters of an empty state cannot overflow").collect()
             }
             None => {
                 let nonce = DiskNonce(u128::from(word(0)) << 64 | u128::from(word(1)));

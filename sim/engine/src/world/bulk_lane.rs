@@ -1,7 +1,7 @@
 //! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], the pieces into which it cuts messages, and
-//! their acknowledgements (*echoes*).
+//! their acknowledgements.
 //!
-//! A message enters the network when its last piece is sent; the usual faults then apply. Pieces and echoes are
+//! A message enters the network when its last piece is sent; the usual faults then apply. Pieces and acks are
 //! never lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
 //! connection has a new outbox, and everything in the old one is lost.
 
@@ -27,7 +27,7 @@ impl Lane {
     }
 }
 
-/// A piece that needs a reaction from its receiver, or the echo (acknowledgement) of a piece.
+/// A piece that needs a reaction from its receiver, or the acknowledgement of a piece.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneSignal {
     /// The sender and the receiver of the lane.
@@ -39,14 +39,14 @@ pub struct LaneSignal {
 #[derive(Clone, Copy, Debug)]
 enum SignalKind {
     Piece { wants_ack: bool, has_backlog: bool },
-    Echo,
+    Ack,
 }
 
 impl LaneSignal {
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
             SignalKind::Piece { .. } => self.lane,
-            SignalKind::Echo => (self.lane.1, self.lane.0),
+            SignalKind::Ack => (self.lane.1, self.lane.0),
         }
     }
 }
@@ -58,7 +58,7 @@ impl World {
 
     /// Empties the lane when a member's connection to a peer ends or a new one begins.
     pub(super) fn reset_lane(&mut self, from: NodeId, to: NodeId) {
-        if self.resources.are_finite {
+        if self.resources.has_limits {
             let outbox = Outbox::new(&self.scenario.cluster.options);
             let lane = self.lane((from, to));
             *lane = Lane { outbox, connection: lane.connection + 1 };
@@ -70,7 +70,7 @@ impl World {
         let (bytes, budget) = (message_bytes(&message) as usize, self.scenario.network.buffer);
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
         let outbox = &mut self.lane((from, to)).outbox;
-        let queued = outbox.queued() as u64;
+        let queued = outbox.queued_bytes() as u64;
         if is_connected && queued <= budget && outbox.push(Rc::new((key, message)), bytes) {
             return self.release_pieces((from, to));
         }
@@ -84,7 +84,8 @@ impl World {
         let (now, connection) = (self.now(), self.lane(lane).connection);
         while let Some(piece) = self.lane(lane).outbox.next(now) {
             let (wants_ack, has_backlog) = (piece.wants_ack, piece.has_backlog);
-            let departs_at = self.occupy((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
+            let departs_at =
+                self.reserve_link_time((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
             if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
                 let (key, message) = Rc::unwrap_or_clone(frame);
                 self.schedule_arrivals(Some(departs_at), lane, key, message);
@@ -104,7 +105,7 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::LaneSignal(signal));
     }
 
-    /// Handles the arrival of a piece or an echo.
+    /// Handles the arrival of a piece or an ack.
     pub(super) fn on_lane_signal(&mut self, signal: LaneSignal) {
         if self.lane(signal.lane).connection != signal.connection {
             return;
@@ -121,22 +122,22 @@ impl World {
         let is_transferring = match signal.kind {
             SignalKind::Piece { wants_ack, has_backlog } => {
                 if wants_ack {
-                    let departs_at = self.occupy((id.0, peer.0), PIECE_ACK.len() as u64);
-                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Echo, ..signal });
+                    let departs_at = self.reserve_link_time((id.0, peer.0), PIECE_ACK.len() as u64);
+                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Ack, ..signal });
                 }
                 if has_backlog {
-                    self.lane((id, peer)).outbox.peer_has_backlog(now);
+                    self.lane((id, peer)).outbox.on_peer_backlog(now);
                 }
                 has_backlog
             }
-            SignalKind::Echo => {
-                let is_transferring = self.lane(signal.lane).outbox.acked(now);
+            SignalKind::Ack => {
+                let is_transferring = self.lane(signal.lane).outbox.on_ack(now);
                 self.release_pieces(signal.lane);
                 is_transferring
             }
         };
         if is_transferring {
-            self.availability.transferred(id, now);
+            self.availability.on_bulk_transfer(id, now);
             self.step_node(id, Input::Transferring { peer }, None);
         }
     }

@@ -13,7 +13,7 @@ use iosdb_core::{
 use std::sync::LazyLock;
 
 static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
-    let at = |address: &str| Caller::at(address.parse().expect("it is an address"));
+    let at = |address: &str| Caller::from_address(address.parse().expect("it is an address"));
     let ada = at("10.0.0.1:4000").with_user("ada").expect("it is short");
     [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
@@ -25,7 +25,7 @@ fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
 }
 
 /// Sets the caller of a write that arrives at a member.
-pub(super) fn identify(mut input: Input) -> Input {
+pub(super) fn set_caller(mut input: Input) -> Input {
     if let Input::Client {
         request: ClientRequest { caller, body: Body::Write { session, sequence, .. }, .. }, ..
     } = &mut input
@@ -37,7 +37,7 @@ pub(super) fn identify(mut input: Input) -> Input {
 
 /// Describes the first write in a batch whose caller differs from the caller that it was sent with.
 fn wrong_caller(batch: &Batch) -> Option<String> {
-    batch.calls().find_map(|(found, command)| {
+    batch.commands_with_callers().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };
         let expected = caller_of(session, sequence).borrowed();
         (found != expected)
@@ -72,7 +72,7 @@ mod tests {
         let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
         let check = |caller: &Caller| {
             let mut batch = BatchBuilder::default();
-            batch.push_call(
+            batch.push_with_caller(
                 caller.borrowed(),
                 &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
             );

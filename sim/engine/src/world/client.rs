@@ -34,17 +34,17 @@ pub struct SimClient {
     /// The member at each endpoint.
     pub members: Vec<NodeId>,
     /// The connection state of each endpoint.
-    pub calls: Vec<Call>,
+    pub endpoints: Vec<EndpointState>,
     /// The scheduled timer; never later than the client's own deadline.
     pub timer: Option<(Handle, Time)>,
     /// The number of operations begun, over all incarnations.
-    pub begun: u32,
+    pub operations_begun: u32,
     /// The number of generated operations begun.
-    pub generated: u32,
+    pub operations_generated: u32,
     /// Positions in the history of operations that have not ended.
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
-    pub final_operations: u8,
+    pub final_operations_left: u8,
     /// The watches of the current process.
     pub watches: BTreeMap<WatchId, SimWatch>,
     /// The number of watches begun, over all incarnations.
@@ -55,7 +55,7 @@ pub struct SimClient {
 
 /// The state of a client's connection to one endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Call {
+pub struct EndpointState {
     /// The number of connection attempts. It is used to recognise late answers to earlier attempts.
     pub attempt: u32,
     pub connection: Option<ConnectionId>,
@@ -63,10 +63,15 @@ pub struct Call {
     pub is_connecting: bool,
 }
 
-impl Call {
+impl EndpointState {
     /// Handles the answer to a connection attempt. Returns the input for the client, or `None` if the client no longer
     /// waits for that attempt.
-    pub fn answered(&mut self, endpoint: usize, attempt: u32, connection: Option<ConnectionId>) -> Option<ClientInput> {
+    pub fn on_connect_result(
+        &mut self,
+        endpoint: usize,
+        attempt: u32,
+        connection: Option<ConnectionId>,
+    ) -> Option<ClientInput> {
         if !self.is_connecting || self.attempt != attempt {
             return None;
         }
@@ -89,9 +94,9 @@ pub struct SimConnection {
     /// The member and its incarnation.
     pub node: (NodeId, IncarnationNumber),
     /// Whether the member's end is known to be dead, in which case the client has been or will be notified.
-    pub broken: bool,
+    pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
-    pub closed: bool,
+    pub is_closed: bool,
 }
 
 /// The details of an operation that are not in its history entry. A record has the same list position as its entry.
@@ -116,7 +121,7 @@ pub enum Origin {
     /// The generated workload.
     Workload,
     /// The liveness phase.
-    Fresh,
+    Liveness,
     /// A burst or an open-loop load.
     Load,
     /// A probe that checks whether service is normal after a load.
@@ -136,7 +141,7 @@ pub fn to_history_verbs(operation: &Operation) -> Vec<history::Verb> {
 /// Converts the outcome of a request to the form used in the history. Returns `None` if the reply cannot be decoded.
 pub fn history_outcome(request: &[history::Verb], outcome: &Outcome) -> Option<history::Outcome> {
     match outcome {
-        Outcome::Done { revision, reply } => store::done(request, *revision, reply).ok(),
+        Outcome::Done { revision, reply } => store::decode_outcome(request, *revision, reply).ok(),
         Outcome::NotDone { .. } => Some(history::Outcome::NotDone),
         Outcome::Unknown { .. } => Some(history::Outcome::Unknown),
     }

@@ -9,11 +9,13 @@ use super::{
     Phase, World,
     bank::BankClient,
     claims::Recipes,
-    client::{Call, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs},
+    client::{
+        EndpointState, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs,
+    },
     driver::request_key,
     event_queue::Class,
     network::MessageKey,
-    process::HELD_MAX,
+    process::DEFERRED_MAX,
     resources::request_bytes,
     scheduled::{IncarnationNumber, Scheduled},
     subject::subject_history_outcome,
@@ -57,13 +59,13 @@ impl World {
                 incarnation: 1,
                 paused: false,
                 held: Vec::new(),
-                calls: vec![Call::default(); members.len()],
+                endpoints: vec![EndpointState::default(); members.len()],
                 members,
                 timer: None,
-                begun: 0,
-                generated: 0,
+                operations_begun: 0,
+                operations_generated: 0,
                 pending: Vec::new(),
-                final_operations: 0,
+                final_operations_left: 0,
                 watches: BTreeMap::new(),
                 watches_begun: 0,
                 recipes: Recipes::default(),
@@ -75,21 +77,21 @@ impl World {
             for _ in 0..self.scenario.workload.in_flight {
                 self.schedule_next_operation(client_id);
             }
-            self.schedule_client(client_id);
+            self.schedule_client_timer(client_id);
         }
     }
 
     /// Creates a client, and returns it with the members that it initially knows. Each client's list starts at a
     /// different member.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
-        let Cluster { client_retry: try_timeout, before_force, .. } = self.scenario.cluster;
-        let options = ClientOptions { try_timeout, suggest_election_after: before_force, ..ClientOptions::default() };
+        let Cluster { client_retry: try_timeout, suggest_election_after, .. } = self.scenario.cluster;
+        let options = ClientOptions { try_timeout, suggest_election_after, ..ClientOptions::default() };
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
         let ring = (0..nodes).map(|position| NodeId((position + client_id) % nodes));
         let ring = ring.filter(|node| !self.processes[usize::from(node.0)].is_spare);
-        let core = self.budget.core();
-        let is_known = |node: &NodeId| known_members >= nodes || core == NodeSet::EMPTY || core.contains(*node);
+        let stable = self.budget.stable_members();
+        let is_known = |node: &NodeId| known_members >= nodes || stable == NodeSet::EMPTY || stable.contains(*node);
         let members: Vec<NodeId> = ring.filter(is_known).take(usize::from(known_members)).collect();
         let addresses = members.iter().map(NodeId::to_string).collect();
         (Client::new(addresses, options, seed, self.now()), members)
@@ -97,14 +99,14 @@ impl World {
 
     /// Schedules a client's next generated operation, if any are left.
     fn schedule_next_operation(&mut self, client_id: u8) {
-        let share = self.scenario.workload.share(client_id, self.scenario.cluster.clients);
+        let share = self.scenario.workload.operation_count(client_id, self.scenario.cluster.clients);
         let client = &mut self.clients[usize::from(client_id)];
-        if client.generated >= share || self.phase != Phase::Safety {
+        if client.operations_generated >= share || self.phase != Phase::Safety {
             return;
         }
-        client.generated += 1;
-        let pause = self.scenario.workload.think(self.choose, client_id, client.generated);
-        let item = Scheduled::Begin { client: client_id, number: client.generated };
+        client.operations_generated += 1;
+        let pause = self.scenario.workload.think(self.choose, client_id, client.operations_generated);
+        let item = Scheduled::BeginOperation { client: client_id, number: client.operations_generated };
         let at = self.now() + pause;
         self.queue.put(at, Class::Ready, item);
     }
@@ -115,32 +117,32 @@ impl World {
             Scheduled::Request { connection, .. }
             | Scheduled::ClientClosed { connection, .. }
             | Scheduled::Unreadable { connection, by_client: false } => self.on_client_message(connection, item),
-            Scheduled::Flow { connection } => self.report_flow(connection),
+            Scheduled::Backpressure { connection } => self.report_backpressure(connection),
             Scheduled::Connect { client, endpoint, attempt, node } => {
                 self.accept_connection(client, endpoint, attempt, node)
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
-                let (client, node) = self.ends(connection);
+                let (client, node) = self.link_ends(connection);
                 self.network.arrived(node, client);
                 self.deliver_to_client(client - self.scenario.cluster.nodes, item);
             }
-            Scheduled::Broken { connection } => {
+            Scheduled::ConnectionBroken { connection } => {
                 let client = self.connections[connection.0 as usize].client.0;
                 self.deliver_to_client(client, item);
             }
             Scheduled::ConnectResult { client, .. } | Scheduled::ClientTimer { client } => {
                 self.deliver_to_client(client.0, item)
             }
-            Scheduled::Begin { client, .. } => self.deliver_to_client(client, item),
+            Scheduled::BeginOperation { client, .. } => self.deliver_to_client(client, item),
             Scheduled::Watch { client: (client_id, incarnation), .. }
             | Scheduled::Claim { client: (client_id, incarnation), .. }
-            | Scheduled::Transfer { client: (client_id, incarnation) }
+            | Scheduled::BankTransfer { client: (client_id, incarnation) }
                 if self.clients[usize::from(client_id)].incarnation == incarnation =>
             {
                 self.deliver_to_client(client_id, item);
             }
             // The client's process has ended.
-            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::Transfer { .. } => {}
+            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::BankTransfer { .. } => {}
             other => unreachable!("{other:?} concerns no client"),
         }
     }
@@ -148,26 +150,26 @@ impl World {
     /// Handles a request, or the notification that the client closed the connection, when it reaches the member's
     /// machine.
     fn on_client_message(&mut self, connection: ConnectionId, item: Scheduled) {
-        let (client, member_end) = self.ends(connection);
+        let (client, member_end) = self.link_ends(connection);
         let (node, incarnation) = self.connections[connection.0 as usize].node;
         self.network.arrived(client, member_end);
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && process.incarnation == incarnation {
-            if self.connections[connection.0 as usize].closed {
+            if self.connections[connection.0 as usize].is_closed {
                 if self.listener.is_some() {
-                    self.trace_loss(&item, Loss::Gone);
+                    self.trace_loss(&item, Loss::ConnectionClosed);
                 }
                 return;
             }
             if matches!(item, Scheduled::Unreadable { .. }) && !process.paused {
-                self.connections[connection.0 as usize].closed = true;
+                self.connections[connection.0 as usize].is_closed = true;
                 let delay = self.network.notification_delay(node.0, client, connection.0);
                 self.break_connection(connection, delay);
             }
             self.enqueue_for_processor(client, node, item);
             return;
         }
-        let why = if process.is_running() { Loss::Gone } else { Loss::Down };
+        let why = if process.is_running() { Loss::ConnectionClosed } else { Loss::ReceiverDown };
         if process.is_running() || !process.is_powered_off {
             // The machine is running but does not know this connection, so it responds with a reset.
             let delay = self.network.notification_delay(node.0, client, connection.0);
@@ -180,7 +182,7 @@ impl World {
 
     /// Tells a member whether a client accepts responses (backpressure). The notification may be late, but is never
     /// lost.
-    fn report_flow(&mut self, connection: ConnectionId) {
+    fn report_backpressure(&mut self, connection: ConnectionId) {
         let SimConnection { client, node: (node, incarnation), .. } = self.connections[connection.0 as usize];
         let open = !self.clients[usize::from(client.0)].paused;
         let process = &mut self.processes[usize::from(node.0)];
@@ -188,24 +190,24 @@ impl World {
             return;
         }
         if process.paused {
-            process.held.push(Scheduled::Flow { connection });
+            process.deferred.push(Scheduled::Backpressure { connection });
         } else {
             if !open && process.node.is_some() {
-                self.outcome.counters.count(Counter::ClientsFull);
+                self.outcome.counters.count(Counter::ClientBackpressure);
             }
-            self.step_node(node, Input::Flow { connection, open }, None);
+            self.step_node(node, Input::FlowControl { connection, open }, None);
         }
     }
 
     /// Called when a client stops or resumes accepting responses. Each of its connections reports this to its member
     /// with probability 1/2.
-    pub(super) fn change_flow(&mut self, client_id: u8) {
+    pub(super) fn on_backpressure_change(&mut self, client_id: u8) {
         let now = self.now();
-        for call in &self.clients[usize::from(client_id)].calls {
-            if let Some(connection) = call.connection
-                && self.choose.chance(500_000, Stream::Flow, &[connection.0])
+        for endpoint_state in &self.clients[usize::from(client_id)].endpoints {
+            if let Some(connection) = endpoint_state.connection
+                && self.choose.chance(500_000, Stream::Backpressure, &[connection.0])
             {
-                self.queue.put(now, Class::Ready, Scheduled::Flow { connection });
+                self.queue.put(now, Class::Ready, Scheduled::Backpressure { connection });
             }
         }
     }
@@ -215,7 +217,7 @@ impl World {
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let client_end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
-            self.trace(TraceEvent::Called { client: client.0, node });
+            self.trace(TraceEvent::Connecting { client: client.0, node });
         }
         let node = self.machine_at(node);
         let process = &self.processes[usize::from(node.0)];
@@ -223,8 +225,9 @@ impl World {
         if is_silent || self.network.is_blocked(client_end, node.0) || self.network.is_blocked(node.0, client_end) {
             // The client's machine retries, as TCP does, until the client cancels the attempt.
             let caller = &self.clients[usize::from(client.0)];
-            let is_current = |call: &Call| call.is_connecting && call.attempt == attempt;
-            if caller.incarnation == client.1 && caller.calls.get(endpoint).is_some_and(is_current) {
+            let is_current =
+                |endpoint_state: &EndpointState| endpoint_state.is_connecting && endpoint_state.attempt == attempt;
+            if caller.incarnation == client.1 && caller.endpoints.get(endpoint).is_some_and(is_current) {
                 let at = self.now() + CONNECT_RETRY_INTERVAL;
                 self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint, attempt, node });
             }
@@ -233,14 +236,14 @@ impl World {
         let connection = process.is_running().then_some(ConnectionId(self.connections.len() as u64));
         if connection.is_some() {
             let node = (node, process.incarnation);
-            self.connections.push(SimConnection { client, endpoint, node, broken: false, closed: false });
+            self.connections.push(SimConnection { client, endpoint, node, is_broken: false, is_closed: false });
         }
         let at = self.now() + self.network.notification_delay(node.0, client_end, u64::from(attempt));
         self.queue.put(at, Class::Ready, Scheduled::ConnectResult { client, endpoint, attempt, connection });
     }
 
     /// The endpoint numbers of a connection in the network: first the client's, then the member's.
-    pub(super) fn ends(&self, connection: ConnectionId) -> (u8, u8) {
+    pub(super) fn link_ends(&self, connection: ConnectionId) -> (u8, u8) {
         let state = &self.connections[connection.0 as usize];
         (self.scenario.cluster.nodes + state.client.0, state.node.0.0)
     }
@@ -251,9 +254,9 @@ impl World {
             return;
         }
         let state = &mut self.connections[connection.0 as usize];
-        if !mem::replace(&mut state.broken, true) {
+        if !mem::replace(&mut state.is_broken, true) {
             let at = self.now() + delay;
-            self.queue.put(at, Class::Ready, Scheduled::Broken { connection });
+            self.queue.put(at, Class::Ready, Scheduled::ConnectionBroken { connection });
         }
     }
 
@@ -261,7 +264,7 @@ impl World {
     pub(super) fn break_connections(&mut self, node: (NodeId, IncarnationNumber)) {
         for position in 0..self.connections.len() {
             let state = self.connections[position];
-            if state.node == node && !state.broken {
+            if state.node == node && !state.is_broken {
                 let client_end = self.scenario.cluster.nodes + state.client.0;
                 if !self.network.is_blocked(node.0.0, client_end) {
                     let delay = self.network.notification_delay(node.0.0, client_end, position as u64);
@@ -277,13 +280,13 @@ impl World {
         }
         let client = &mut self.clients[usize::from(client_id)];
         if client.paused {
-            if client.held.len() < HELD_MAX {
+            if client.held.len() < DEFERRED_MAX {
                 client.held.push(item);
             }
             return;
         }
         let input = match item {
-            Scheduled::Begin { client, number } => return self.begin_generated(client, number),
+            Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
             Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(client_id, *step);
@@ -293,7 +296,7 @@ impl World {
                 Some(input) => input,
                 None => return,
             },
-            Scheduled::Transfer { .. } => match self.transfer(client_id) {
+            Scheduled::BankTransfer { .. } => match self.next_bank_request(client_id) {
                 Some(input) => input,
                 None => return,
             },
@@ -303,24 +306,27 @@ impl World {
             },
             Scheduled::Unreadable { connection, .. } => match self.endpoint_of(connection) {
                 Some(endpoint) => {
-                    self.clients[usize::from(client_id)].calls[endpoint.0].connection = None;
+                    self.clients[usize::from(client_id)].endpoints[endpoint.0].connection = None;
                     self.close_connection(connection);
                     ClientInput::Disconnected { endpoint }
                 }
                 None => return,
             },
-            Scheduled::Broken { connection } => match self.endpoint_of(connection) {
+            Scheduled::ConnectionBroken { connection } => match self.endpoint_of(connection) {
                 Some(endpoint) => {
-                    self.clients[usize::from(client_id)].calls[endpoint.0].connection = None;
+                    self.clients[usize::from(client_id)].endpoints[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
                 // The notification may have overtaken the result of the connection attempt. In that case the client's
                 // first request triggers a reset.
-                None => return self.connections[connection.0 as usize].broken = false,
+                None => return self.connections[connection.0 as usize].is_broken = false,
             },
             Scheduled::ConnectResult { client: (_, incarnation), endpoint, attempt, connection } => {
-                let call = Some(&mut client.calls[endpoint]).filter(|_| client.incarnation == incarnation);
-                match call.and_then(|call| call.answered(endpoint, attempt, connection)) {
+                let endpoint_state =
+                    Some(&mut client.endpoints[endpoint]).filter(|_| client.incarnation == incarnation);
+                match endpoint_state
+                    .and_then(|endpoint_state| endpoint_state.on_connect_result(endpoint, attempt, connection))
+                {
                     Some(input) => {
                         if self.listener.is_some() {
                             self.trace_connection(connection);
@@ -341,7 +347,7 @@ impl World {
         let state = self.connections[connection.0 as usize];
         let client = &self.clients[usize::from(state.client.0)];
         let is_current =
-            client.incarnation == state.client.1 && client.calls[state.endpoint].connection == Some(connection);
+            client.incarnation == state.client.1 && client.endpoints[state.endpoint].connection == Some(connection);
         is_current.then_some(EndpointId(state.endpoint))
     }
 
@@ -355,7 +361,7 @@ impl World {
             self.perform_for_client(client_id, output);
         }
         self.client_outputs = outputs;
-        self.schedule_client(client_id);
+        self.schedule_client_timer(client_id);
     }
 
     fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
@@ -365,10 +371,10 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         match output {
             ClientOutput::Connect { endpoint } => {
-                let call = &mut client.calls[endpoint.0];
-                call.attempt += 1;
-                (call.is_connecting, call.connection) = (true, None);
-                let attempt = call.attempt;
+                let endpoint_state = &mut client.endpoints[endpoint.0];
+                endpoint_state.attempt += 1;
+                (endpoint_state.is_connecting, endpoint_state.connection) = (true, None);
+                let attempt = endpoint_state.attempt;
                 let (client, node) = ((client_id, client.incarnation), client.members[endpoint.0]);
                 let delay = self.network.notification_delay(
                     self.scenario.cluster.nodes + client_id,
@@ -379,26 +385,26 @@ impl World {
                 self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint: endpoint.0, attempt, node });
             }
             ClientOutput::Disconnect { endpoint } => {
-                let call = &mut client.calls[endpoint.0];
-                call.is_connecting = false;
-                if let Some(connection) = call.connection.take() {
+                let endpoint_state = &mut client.endpoints[endpoint.0];
+                endpoint_state.is_connecting = false;
+                if let Some(connection) = endpoint_state.connection.take() {
                     self.close_connection(connection);
                 }
             }
             ClientOutput::Send { endpoint, request } => {
-                if let Some(connection) = client.calls[endpoint.0].connection {
+                if let Some(connection) = client.endpoints[endpoint.0].connection {
                     self.send_request(connection, request);
                 }
             }
             ClientOutput::Learned { endpoint, address } => {
                 let member = self.processes.iter().map(|process| process.id).find(|id| id.to_string() == address);
-                let node = member.expect("members say nothing untrue about members");
-                assert_eq!(endpoint.0, client.members.len(), "nobody moves, so no address is learned twice");
+                let node = member.expect("members advertise only the addresses of real members");
+                assert_eq!(endpoint.0, client.members.len(), "addresses never change, so none is learned twice");
                 client.members.push(node);
                 // Never shrink the list: an earlier incarnation of the client may still have a connection attempt in
                 // flight for a later endpoint.
-                let calls = client.calls.len().max(endpoint.0 + 1);
-                client.calls.resize(calls, Call::default());
+                let length = client.endpoints.len().max(endpoint.0 + 1);
+                client.endpoints.resize(length, EndpointState::default());
                 self.outcome.counters.count(Counter::AddressesLearned);
             }
             ClientOutput::Complete { operation, outcome } => self.complete(client_id, operation, outcome),
@@ -406,7 +412,7 @@ impl World {
             ClientOutput::WatchEnded { watch, why } => self.watch_ended(client_id, watch, &why),
             ClientOutput::Note(note) => {
                 if self.listener.is_some() {
-                    self.trace(TraceEvent::ClientNoted { client: client_id, note });
+                    self.trace(TraceEvent::ClientNote { client: client_id, note });
                 }
                 self.count_client_note(&note);
                 if let ClientNote::GaveUpSession { .. } = note {
@@ -448,13 +454,13 @@ impl World {
         text: String,
         item: impl FnOnce(MessageId) -> Scheduled,
     ) {
-        let link = self.ends(connection);
+        let link = self.link_ends(connection);
         let subject = key.subject;
         let message_id = self.next_message_id();
         let mut item = item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
         self.check_request(bytes);
-        let departs_at = self.departure(link, || bytes);
+        let departs_at = self.departure_time(link, || bytes);
         let mut arrivals = self.send_on_link(departs_at, link, key);
         match (&item, arrivals.damage) {
             (Scheduled::Request { request, .. }, Some(bits)) => {
@@ -483,15 +489,16 @@ impl World {
 
     /// Makes a client begin an operation on the store now.
     pub(super) fn submit_operation(&mut self, client_id: u8, operation: Operation, origin: Origin) {
-        let rng_key = [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].begun) + 1, u64::MAX];
+        let rng_key =
+            [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].operations_begun) + 1, u64::MAX];
         let via_log = self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
         let execution_mode = match operation.mode {
             ReadMode::Leader if !operation.is_read() || via_log => ExecutionMode::Write,
             mode => ExecutionMode::Read(mode),
         };
-        self.outcome.marks.saw(&operation.mode);
+        self.outcome.marks.record_variant(&operation.mode);
         let verbs = to_history_verbs(&operation);
-        verbs.iter().for_each(|verb| self.outcome.marks.saw(verb));
+        verbs.iter().for_each(|verb| self.outcome.marks.record_variant(verb));
         self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
     }
 
@@ -506,11 +513,11 @@ impl World {
     ) {
         let invoked = self.now();
         let client = &mut self.clients[usize::from(client_id)];
-        client.begun += 1;
-        let number = client.begun;
+        client.operations_begun += 1;
+        let number = client.operations_begun;
         client.pending.push(self.records.len());
         if self.listener.is_some() {
-            self.trace(TraceEvent::Begun { client: client_id, number, request: text.to_string(), origin });
+            self.trace(TraceEvent::OperationBegan { client: client_id, number, request: text.to_string(), origin });
         }
         match execution_mode {
             ExecutionMode::Read(ReadMode::Stale) => self.history.invoke_stale(invoked.0, u64::from(client_id), verbs),
@@ -522,7 +529,7 @@ impl World {
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
         let deadline = match (origin, self.phase) {
             // An operation of the liveness phase must succeed, so its deadline is the end of the phase.
-            (Origin::Fresh, Phase::Liveness(bound)) => bound,
+            (Origin::Liveness, Phase::Liveness(bound)) => bound,
             _ => invoked + self.scenario.cluster.client_deadline,
         };
         let operation = OperationId(u64::from(number));
@@ -549,9 +556,9 @@ impl World {
             Outcome::NotDone { .. } => Counter::NotDone,
             Outcome::Unknown { .. } => Counter::OutcomeUnknown,
         });
-        let done = matches!(outcome, Outcome::Done { .. });
+        let is_done = matches!(outcome, Outcome::Done { .. });
         if let ExecutionMode::Read(mode) = record.execution_mode
-            && done
+            && is_done
         {
             self.outcome.counters.count(Counter::ReadsAnswered);
             match mode {
@@ -572,30 +579,30 @@ impl World {
         match recorded {
             Some(outcome) => {
                 if let history::Outcome::Done { answers, .. } = &outcome {
-                    answers.iter().for_each(|answer| self.outcome.marks.saw(answer));
+                    answers.iter().for_each(|answer| self.outcome.marks.record_variant(answer));
                 }
                 self.history.end(now.0, position, outcome);
             }
             None => {
-                let text = format!("c{client_id} was given a reply that is none of the store's: {outcome:?}");
+                let text = format!("c{client_id} got a reply that the store cannot have produced: {outcome:?}");
                 self.report_violation(Oracle::Linearizability, text);
             }
         }
-        self.observe_completion(position, done);
+        self.observe_completion(position, is_done);
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
-        self.after_operation(client_id, number, origin, done);
+        self.after_operation(client_id, number, origin, is_done);
     }
 
     /// Schedules whatever follows an operation, regardless of its outcome: plan lines, and the client's next operation.
-    fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, done: bool) {
+    fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         let now = self.now();
-        for line in self.plan.ended(client_id, number) {
+        for line in self.plan.on_operation_end(client_id, number) {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
         }
         match origin {
             Origin::Plan | Origin::Load | Origin::Probe => {}
             Origin::Workload => self.schedule_next_operation(client_id),
-            Origin::Fresh => self.final_operation_ended(client_id, done),
+            Origin::Liveness => self.final_operation_ended(client_id, is_done),
         }
     }
 
@@ -604,12 +611,12 @@ impl World {
         let incarnation = self.clients[usize::from(client_id)].incarnation + 1;
         let (machine, members) = self.new_client(client_id, incarnation);
         let client = &mut self.clients[usize::from(client_id)];
-        client.calls.resize(client.calls.len().max(members.len()), Call::default());
+        client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
         client.watches.clear();
         self.end_claims(client_id);
         let client = &mut self.clients[usize::from(client_id)];
-        client.held.retain(|item| matches!(item, Scheduled::Begin { .. }));
+        client.held.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let held_begins = mem::take(&mut client.held);
         let pending = mem::take(&mut client.pending);
         self.disconnect_client(client_id, false);
@@ -618,7 +625,7 @@ impl World {
             self.outcome.counters.count(Counter::OutcomeUnknown);
             if self.listener.is_some() {
                 let (outcome, why) = (history::Outcome::Unknown, Some("the client crashed".to_string()));
-                self.trace(TraceEvent::Ended { client: client_id, number, outcome, why });
+                self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why });
             }
             self.after_operation(client_id, number, origin, false);
         }
@@ -629,17 +636,17 @@ impl World {
         for item in held_begins {
             self.queue.put(now, Class::Ready, item);
         }
-        self.schedule_client(client_id);
+        self.schedule_client_timer(client_id);
     }
 
     /// Breaks all connections of a client, including those being opened. `notify` is false if the client's process
     /// is dead.
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
-        for endpoint in 0..self.clients[usize::from(client_id)].calls.len() {
-            let call = &mut self.clients[usize::from(client_id)].calls[endpoint];
-            let was_open = call.is_connecting || call.connection.is_some();
-            call.is_connecting = false;
-            if let Some(connection) = call.connection.take() {
+        for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
+            let endpoint_state = &mut self.clients[usize::from(client_id)].endpoints[endpoint];
+            let was_open = endpoint_state.is_connecting || endpoint_state.connection.is_some();
+            endpoint_state.is_connecting = false;
+            if let Some(connection) = endpoint_state.connection.take() {
                 self.close_connection(connection);
             }
             if was_open && notify {
@@ -649,7 +656,7 @@ impl World {
     }
 
     /// Schedules a timer for a client's next deadline.
-    pub(super) fn schedule_client(&mut self, client_id: u8) {
+    pub(super) fn schedule_client_timer(&mut self, client_id: u8) {
         let client = &mut self.clients[usize::from(client_id)];
         let Some(at) = client.machine.deadline() else { return };
         match client.timer {
@@ -669,7 +676,7 @@ impl World {
         client.timer = None;
         let due = client.machine.deadline().is_some_and(|at| at <= now);
         if !due && !client.paused {
-            self.schedule_client(client_id);
+            self.schedule_client_timer(client_id);
         }
         !due || self.clients[usize::from(client_id)].paused
     }

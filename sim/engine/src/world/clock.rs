@@ -9,27 +9,27 @@ const MILLION: u64 = 1_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Clock {
     /// Simulated time at which the current rate began.
-    since: Time,
-    /// Local time at `since`.
+    rate_since: Time,
+    /// Local time at `rate_since`.
     local: Time,
     /// Local nanoseconds per million simulated nanoseconds.
     rate: u64,
     /// The latest reading.
     last_reading: Time,
     /// Whether the clock has jumped, so that it may be behind its latest reading.
-    jumped: bool,
+    has_jumped: bool,
 }
 
 impl Clock {
     /// A clock that reads about `local` at `now` and runs `skew` parts per million fast, or slow if negative.
     pub fn new(now: Time, local: Time, skew: i64) -> Self {
-        Self { since: now, local, rate: rate_from_skew(skew), last_reading: local, jumped: false }
+        Self { rate_since: now, local, rate: rate_from_skew(skew), last_reading: local, has_jumped: false }
     }
 
     /// Changes the rate. Later readings stay above earlier ones.
     pub fn set_skew(&mut self, now: Time, skew: i64) {
         self.local = self.at(now);
-        self.since = now;
+        self.rate_since = now;
         self.rate = rate_from_skew(skew);
     }
 
@@ -39,14 +39,14 @@ impl Clock {
     pub fn jump(&mut self, now: Time, backward: bool, by: Span) {
         let local = self.at(now);
         self.local = if backward { local - by } else { local + by };
-        self.since = now;
-        self.jumped = true;
+        self.rate_since = now;
+        self.has_jumped = true;
     }
 
     /// Called when a new process starts. The process does not know the readings of its predecessor, so its own readings
     /// can be earlier than those.
     pub fn on_process_start(&mut self, now: Time) {
-        if self.jumped {
+        if self.has_jumped {
             self.last_reading = self.last_reading.min(self.at(now));
         }
     }
@@ -54,12 +54,12 @@ impl Clock {
     /// Ends the effect of jumps: from now on the clock continues from its latest reading at the normal rate. Returns
     /// whether that changed anything.
     pub fn heal(&mut self, now: Time) -> bool {
-        let jumped = std::mem::replace(&mut self.jumped, false);
-        if jumped {
+        let has_jumped = std::mem::replace(&mut self.has_jumped, false);
+        if has_jumped {
             self.local = self.at(now).max(self.last_reading);
-            self.since = now;
+            self.rate_since = now;
         }
-        jumped
+        has_jumped
     }
 
     /// Reads the clock. Each reading is strictly later than all earlier ones.
@@ -70,7 +70,7 @@ impl Clock {
 
     /// Whether the clock has jumped back, and has not yet caught up with its latest reading.
     pub fn is_frozen(&self, now: Time) -> bool {
-        self.jumped && self.at(now) < self.last_reading
+        self.has_jumped && self.at(now) < self.last_reading
     }
 
     /// The first simulated time, not before `now`, at which the clock reads `local` or later.
@@ -83,12 +83,12 @@ impl Clock {
             Some(product) => product.div_ceil(self.rate),
             None => saturate((u128::from(ahead) * u128::from(MILLION)).div_ceil(u128::from(self.rate))),
         };
-        (self.since + Span(span)).max(now)
+        (self.rate_since + Span(span)).max(now)
     }
 
     /// The local time, without the guarantee that readings increase.
     pub fn at(&self, now: Time) -> Time {
-        let elapsed = now.since(self.since).0;
+        let elapsed = now.since(self.rate_since).0;
         // For the first hours of simulated time 64-bit arithmetic suffices, and it is several times faster than
         // 128-bit.
         let span = match elapsed.checked_mul(self.rate) {

@@ -5,8 +5,8 @@ use crate::outcome::Counter;
 
 impl World {
     /// Whether an item has to wait because its link is clogged.
-    pub(super) fn is_stuck(&self, item: &Scheduled) -> bool {
-        self.network.is_clogged_somewhere()
+    pub(super) fn is_on_clogged_link(&self, item: &Scheduled) -> bool {
+        self.network.has_clogged_link()
             && self.link_of(item).is_some_and(|(from, to)| self.network.is_clogged(from, to))
     }
 
@@ -16,9 +16,9 @@ impl World {
             Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),
             Scheduled::Request { connection, .. }
             | Scheduled::ClientClosed { connection, .. }
-            | Scheduled::Unreadable { connection, by_client: false } => Some(self.ends(*connection)),
+            | Scheduled::Unreadable { connection, by_client: false } => Some(self.link_ends(*connection)),
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
-                let (client, node) = self.ends(*connection);
+                let (client, node) = self.link_ends(*connection);
                 Some((node, client))
             }
             _ => None,
@@ -33,7 +33,7 @@ impl World {
         if self.listener.is_some() {
             self.trace_wait(&item);
         }
-        self.stuck.push((link, item));
+        self.clogged_items.push((link, item));
     }
 
     fn disturb_receiver(&mut self, item: &Scheduled) {
@@ -46,9 +46,9 @@ impl World {
     /// and before newer messages.
     pub(super) fn release_unclogged(&mut self) {
         let now = self.now();
-        for (link, item) in std::mem::take(&mut self.stuck) {
+        for (link, item) in std::mem::take(&mut self.clogged_items) {
             if self.network.is_clogged(link.0, link.1) {
-                self.stuck.push((link, item));
+                self.clogged_items.push((link, item));
             } else {
                 self.disturb_receiver(&item);
                 self.queue.put(now, Class::Released, item);

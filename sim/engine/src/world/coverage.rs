@@ -24,14 +24,14 @@ impl World {
                 sometimes!(self.outcome, LeaderRepaired, self.processes[usize::from(id.0)].leading.is_some());
             }
             Note::Opened { unknown, loss, .. } => sometimes!(self.outcome, RottenAndLost, *unknown > 0 && *loss),
-            Note::SteppedDown { why, .. } => self.outcome.marks.saw(why),
+            Note::SteppedDown { why, .. } => self.outcome.marks.record_variant(why),
             Note::Committed { index, how, .. } => {
-                self.outcome.marks.saw(how);
+                self.outcome.marks.record_variant(how);
                 // Everything before this index is executed but the index itself is not, so the node has deferred its
                 // execution.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
-            Note::Ignored(reason) => self.outcome.marks.saw(reason),
+            Note::Ignored(reason) => self.outcome.marks.record_variant(reason),
             Note::Entered { .. } if self.has_joined(id) => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
                 sometimes!(self.outcome, NewDiskVotes, node.is_some_and(|node| node.status().role != Role::Learner));
@@ -49,15 +49,15 @@ impl World {
         if let Some(Lease { duration, .. }) = self.scenario.cluster.lease {
             let now = self.now();
             let is_silenced = |old: &Process| {
-                let handed_over_recently = old.handed_over.is_some_and(|at| now < at + duration);
+                let handed_over_recently = old.handed_over_at.is_some_and(|at| now < at + duration);
                 handed_over_recently && old.id != id && (old.paused || self.network.is_blocked(id.0, old.id.0))
             };
-            sometimes!(self.outcome, TransferFromSilenced, self.processes.iter().any(is_silenced));
+            sometimes!(self.outcome, TransferFromUnreachableLeader, self.processes.iter().any(is_silenced));
         }
     }
 
     /// Called when a member receives an `Accept` or `Accepted`.
-    pub(super) fn mark_late(&mut self, id: NodeId, view: View, index: Index) {
+    pub(super) fn mark_late_message(&mut self, id: NodeId, view: View, index: Index) {
         if view < self.ghost().promised(id) {
             sometimes!(self.outcome, LateAfterThreeViews, self.ghost().is_late_after_three_views(view, index));
         }
@@ -69,7 +69,7 @@ impl World {
         let status = node.status();
         let can_accept = |other: &&Process| {
             let is_connected = !self.network.is_blocked(id.0, other.id.0) && !self.network.is_blocked(other.id.0, id.0);
-            other.is_running() && !other.paused && !other.impairment.blocked && (is_connected || other.id == id)
+            other.is_running() && !other.paused && !other.impairment.is_disk_blocked && (is_connected || other.id == id)
         };
         let acceptors: NodeSet = self.processes.iter().filter(can_accept).map(|process| process.id).collect();
         let configuration = node.configuration();
@@ -81,7 +81,7 @@ impl World {
 
     /// Called when a leader asks its successor to take over.
     pub(super) fn mark_transfer(&mut self, id: NodeId, to: NodeSet) {
-        self.processes[usize::from(id.0)].handed_over = Some(self.now());
+        self.processes[usize::from(id.0)].handed_over_at = Some(self.now());
         for successor in to.iter() {
             let Some(node) = &self.processes[usize::from(successor.0)].node else { continue };
             sometimes!(self.outcome, TransferToIncomplete, node.status().log_incomplete);
@@ -99,13 +99,13 @@ impl World {
         sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let mark = match (action, action.file()) {
-                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => Mark::DiesInOpening,
-                (DiskAction::Create { .. }, FileId::Segment(_)) => Mark::DiesInCreation,
-                (DiskAction::Reuse { .. }, _) => Mark::DiesInReuse,
+                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => Mark::DiesDuringStartup,
+                (DiskAction::Create { .. }, FileId::Segment(_)) => Mark::DiesInSegmentCreation,
+                (DiskAction::Reuse { .. }, _) => Mark::DiesInSegmentReuse,
                 (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => Mark::DiesInSnapshot,
-                (DiskAction::Write { .. }, FileId::Segment(_)) => Mark::DiesInRound,
-                (DiskAction::Write { .. }, FileId::Identity) => Mark::DiesInIdentity,
-                (DiskAction::Remove { .. }, _) => Mark::DiesInRemoval,
+                (DiskAction::Write { .. }, FileId::Segment(_)) => Mark::DiesInGroupCommit,
+                (DiskAction::Write { .. }, FileId::Identity) => Mark::DiesInIdentityWrite,
+                (DiskAction::Remove { .. }, _) => Mark::DiesInSegmentRemoval,
                 _ => continue,
             };
             self.outcome.marks.insert(mark);
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// Called just before a paused node resumes.
-    pub(super) fn mark_waking(&mut self, id: NodeId) {
+    pub(super) fn mark_resume(&mut self, id: NodeId) {
         let view = self.processes[usize::from(id.0)].leading;
         let leads_higher_view = |other: &Process| other.is_running() && other.leading > view;
         sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(leads_higher_view));
@@ -123,10 +123,10 @@ impl World {
 
     /// Called just before the stable members are healed.
     pub(super) fn mark_healing(&mut self) {
-        let core = self.budget.core();
-        let leads_outside_core =
-            |process: &Process| process.is_running() && process.leading.is_some() && !core.contains(process.id);
-        sometimes!(self.outcome, LeaderOutsideCore, self.processes.iter().any(leads_outside_core));
+        let stable = self.budget.stable_members();
+        let is_unstable_leader =
+            |process: &Process| process.is_running() && process.leading.is_some() && !stable.contains(process.id);
+        sometimes!(self.outcome, LeaderNotStableMember, self.processes.iter().any(is_unstable_leader));
     }
 
     /// Called just before a fact becomes durable.
@@ -134,26 +134,26 @@ impl World {
         if let Fact::Accepted { view, index, digest } = *fact
             && !self.outcome.marks.contains(Mark::Overwritten)
         {
-            sometimes!(self.outcome, Overwritten, self.ghost().replaces(id, view, index, digest));
+            sometimes!(self.outcome, Overwritten, self.ghost().has_accepted_other_batch(id, view, index, digest));
         }
     }
 
     /// Called when a member sends a message to another member.
     pub(super) fn mark_message(&mut self, message: &PeerMessage) {
         let marks = &mut self.outcome.marks;
-        marks.saw(message);
+        marks.record_variant(message);
         match message {
-            PeerMessage::Refused { why, .. } => marks.saw(why),
-            PeerMessage::Forwarded { outcome, .. } => marks.saw(outcome),
+            PeerMessage::Refused { why, .. } => marks.record_variant(why),
+            PeerMessage::Forwarded { outcome, .. } => marks.record_variant(outcome),
             _ => {}
         }
     }
 
     /// Called when a node answers a client.
     pub(super) fn mark_answer(&mut self, response: &ClientResponse) {
-        self.outcome.marks.saw(response);
+        self.outcome.marks.record_variant(response);
         if let ClientResponse::Refused { refusal, .. } = response {
-            self.outcome.marks.saw(refusal);
+            self.outcome.marks.record_variant(refusal);
             sometimes!(self.outcome, RefusedNoLeader, matches!(refusal, Refusal::NotLeader { leader: None }));
         }
     }

@@ -16,7 +16,7 @@
 //!
 //! Bytes that were never written read as zeros and are not stored: files are created full of zeros.
 //!
-//! *Latent* sectors are unreadable until something in them is written again.
+//! An unreadable sector stays unreadable until something in it is written again.
 //!
 //! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
 //! beginning of the lie. If the process dies in another way first, the lie ends without loss.
@@ -54,7 +54,7 @@ pub struct CrashDamage {
     /// Writes that reached the disk in part.
     pub torn: u64,
     /// Directory entries that were lost or came back.
-    pub entries: u64,
+    pub directory_entries: u64,
     /// Whether a write was kept although an earlier write to the same file was lost.
     pub reordered: bool,
 }
@@ -111,11 +111,11 @@ impl SimDisk {
     }
 
     /// From now on syncs are reported but not performed.
-    pub fn lie(&mut self) {
+    pub fn start_lying(&mut self) {
         self.before_lie = Some(self.files.clone());
     }
 
-    pub fn lies(&self) -> bool {
+    pub fn is_lying(&self) -> bool {
         self.before_lie.is_some()
     }
 
@@ -139,7 +139,7 @@ impl SimDisk {
 
     /// Replaces the contents with the copy. The node must be down.
     pub fn restore(&mut self) {
-        assert!(self.pending.is_empty(), "a disk is restored while nobody uses it");
+        assert!(self.pending.is_empty(), "a disk must be idle when it is restored");
         self.files = self.copy.take().expect("there is a copy to restore");
     }
 
@@ -178,7 +178,7 @@ impl SimDisk {
     pub fn complete(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
         let operation = self.take_pending(op);
         self.perform(&operation);
-        let next = self.next_on(operation.action.file());
+        let next = self.next_operation_on(operation.action.file());
         (operation.action, next)
     }
 
@@ -188,9 +188,9 @@ impl SimDisk {
         self.write_to_cache(&operation, usize::MAX);
         let is_write = !matches!(operation.action, DiskAction::Read { .. });
         if let Some(file) = self.find(operation.action.file()).filter(|_| is_write) {
-            file.unsynced.iter_mut().for_each(|write| write.dropped = true);
+            file.unsynced.iter_mut().for_each(|write| write.has_failed_sync = true);
         }
-        let next = self.next_on(operation.action.file());
+        let next = self.next_operation_on(operation.action.file());
         (operation.action, next)
     }
 
@@ -231,9 +231,9 @@ impl SimDisk {
 
     /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` at the
     /// end of the file.
-    pub fn durable(&self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
+    pub fn read_durable(&self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
         match self.files.iter().find(|file| file.id == id) {
-            Some(file) => file.stored(offset, length),
+            Some(file) => file.read_durable(offset, length),
             None => Vec::new(),
         }
     }
@@ -250,7 +250,7 @@ impl SimDisk {
 
     /// Bit rot: overwrites part of a file's durable image. Returns whether anything changed.
     pub fn damage(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> bool {
-        if self.durable(id, offset, bytes.len()) == bytes {
+        if self.read_durable(id, offset, bytes.len()) == bytes {
             return false;
         }
         let Some(file) = self.find(id) else { return false };
@@ -262,9 +262,9 @@ impl SimDisk {
     pub fn make_unreadable(&mut self, id: FileId, offset: u64, length: u64) -> bool {
         let Some(file) = self.find(id) else { return false };
         let end = (offset + length).min(file.size);
-        let is_new = offset < end && !file.latent.contains(&(offset, end));
+        let is_new = offset < end && !file.unreadable.contains(&(offset, end));
         if is_new {
-            file.latent.push((offset, end));
+            file.unreadable.push((offset, end));
         }
         is_new
     }
@@ -297,13 +297,13 @@ impl SimDisk {
         if steps_done > 0 {
             self.write_to_cache(&operation, steps_done);
         }
-        let next = self.next_on(file);
+        let next = self.next_operation_on(file);
         (operation.action, next)
     }
 
     fn take_pending(&mut self, op: OpId) -> PendingOp {
         let position =
-            self.pending.iter().position(|operation| operation.op == op).expect("a completion of what was submitted");
+            self.pending.iter().position(|operation| operation.op == op).expect("only a submitted operation completes");
         let operation = self.pending.remove(position);
         let file = operation.action.file();
         assert!(
@@ -313,7 +313,7 @@ impl SimDisk {
         operation
     }
 
-    fn next_on(&self, file: FileId) -> Option<(OpId, Span)> {
+    fn next_operation_on(&self, file: FileId) -> Option<(OpId, Span)> {
         self.pending
             .iter()
             .find(|operation| operation.action.file() == file)
@@ -328,7 +328,7 @@ impl SimDisk {
     fn perform(&mut self, operation: &PendingOp) {
         match &operation.action {
             DiskAction::Create { file, size, head } => {
-                self.put_file(*file, *size, DirEntry::Durable).store(0, head.clone());
+                self.create_empty_file(*file, *size, DirEntry::Durable).store(0, head.clone());
                 self.sync_directory(*file);
             }
             DiskAction::Reuse { file, old, head } => {
@@ -356,14 +356,14 @@ impl SimDisk {
         let (nth, incarnation) = (operation.nth, operation.incarnation);
         match &operation.action {
             DiskAction::Create { file, size, head } => {
-                let file = self.put_file(*file, *size, DirEntry::Created { nth, incarnation });
+                let file = self.create_empty_file(*file, *size, DirEntry::Created { nth, incarnation });
                 if steps_done > 1 {
                     file.unsynced.push(CachedWrite {
                         nth,
                         incarnation,
                         offset: 0,
                         bytes: head.clone(),
-                        dropped: false,
+                        has_failed_sync: false,
                     });
                 }
             }
@@ -375,7 +375,7 @@ impl SimDisk {
                         incarnation,
                         offset: 0,
                         bytes: head.clone(),
-                        dropped: false,
+                        has_failed_sync: false,
                     });
                 }
                 self.remove_unsynced(*old, (nth, incarnation));
@@ -383,7 +383,8 @@ impl SimDisk {
             DiskAction::Write { file, writes } => {
                 let Some(file) = self.find(*file) else { return };
                 for (offset, bytes) in writes.iter().take(steps_done) {
-                    let write = CachedWrite { nth, incarnation, offset: *offset, bytes: bytes.clone(), dropped: false };
+                    let write =
+                        CachedWrite { nth, incarnation, offset: *offset, bytes: bytes.clone(), has_failed_sync: false };
                     file.unsynced.push(write);
                 }
             }
@@ -393,24 +394,31 @@ impl SimDisk {
     }
 
     /// Creates an empty file, replacing any of the same name.
-    fn put_file(&mut self, id: FileId, size: u64, entry: DirEntry) -> &mut File {
-        self.put(File { id, entry, size, image: Extents::default(), unsynced: Vec::new(), latent: Vec::new() })
+    fn create_empty_file(&mut self, id: FileId, size: u64, entry: DirEntry) -> &mut File {
+        self.insert_file(File {
+            id,
+            entry,
+            size,
+            durable_bytes: Extents::default(),
+            unsynced: Vec::new(),
+            unreadable: Vec::new(),
+        })
     }
 
     /// Creates the file `id` with the contents of `old`. The two files share their blocks, so syncing one syncs the
     /// other. If part of `old` is unreadable, the new file starts empty.
     fn reuse_file(&mut self, id: FileId, old: FileId, entry: DirEntry) -> &mut File {
-        let mut file = self.find(old).expect("only files that were created are used again").clone();
-        if !file.latent.is_empty() {
-            return self.put_file(id, file.size, entry);
+        let mut file = self.find(old).expect("only files that were created are reused").clone();
+        if !file.unreadable.is_empty() {
+            return self.create_empty_file(id, file.size, entry);
         }
         for write in std::mem::take(&mut file.unsynced) {
             file.store(write.offset, write.bytes);
         }
-        self.put(File { id, entry, ..file })
+        self.insert_file(File { id, entry, ..file })
     }
 
-    fn put(&mut self, file: File) -> &mut File {
+    fn insert_file(&mut self, file: File) -> &mut File {
         self.remove_file(file.id);
         let position = self.files.partition_point(|other| other.id < file.id);
         self.files.insert(position, file);
@@ -462,8 +470,8 @@ impl ReadDisk for SimDisk {
         match self.files.iter().find(|candidate| candidate.id == file) {
             Some(found) if !matches!(found.entry, DirEntry::Removed { .. }) => {
                 let end = offset + length as u64;
-                let latent = found.latent.iter().any(|(from, to)| *from < end && offset < *to);
-                if latent { Err(DiskError::Io) } else { Ok(found.read(offset, length)) }
+                let is_unreadable = found.unreadable.iter().any(|(from, to)| *from < end && offset < *to);
+                if is_unreadable { Err(DiskError::Io) } else { Ok(found.read(offset, length)) }
             }
             _ => Err(DiskError::Io),
         }

@@ -12,7 +12,7 @@ use super::{
     event_queue::Class,
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
-    process::HELD_MAX,
+    process::DEFERRED_MAX,
     resources::{message_bytes, response_bytes},
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::TraceEvent,
@@ -45,8 +45,8 @@ impl World {
         }
         self.outcome.events += 1;
         let now = self.now();
-        self.fold_digest(now.0 ^ item.word());
-        if self.is_stuck(&item) {
+        self.fold_digest(now.0 ^ item.fingerprint());
+        if self.is_on_clogged_link(&item) {
             return self.hold_on_link(item);
         }
         match item {
@@ -55,7 +55,7 @@ impl World {
                 self.enqueue_for_processor(from.0, to, item);
             }
             Scheduled::LaneSignal(signal) => self.on_lane_signal(signal),
-            Scheduled::Processed { node } => self.processed(node.0),
+            Scheduled::Processed { node } => self.finish_processing(node.0),
             Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::Turn { node } | Scheduled::Timer { node } => {
                 if self.listener.is_some() {
@@ -68,30 +68,30 @@ impl World {
                 self.deliver_to_member(node.0, item)
             }
             Scheduled::Line { line, it } => self.run_plan_line(line, it),
-            Scheduled::Backup { node, request } => self.ask_for_backup(node, *request),
-            Scheduled::Start { node, incarnation } => self.start_again(node, incarnation),
-            Scheduled::Fault { occurrence, begins } => self.switch_fault(occurrence, begins),
+            Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
+            Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
+            Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }
             | Scheduled::ClientClosed { .. }
-            | Scheduled::Flow { .. }
+            | Scheduled::Backpressure { .. }
             | Scheduled::Unreadable { .. }
             | Scheduled::Response { .. }
             | Scheduled::Connect { .. }
             | Scheduled::ConnectResult { .. }
-            | Scheduled::Broken { .. }
+            | Scheduled::ConnectionBroken { .. }
             | Scheduled::ClientTimer { .. }
-            | Scheduled::Begin { .. }
+            | Scheduled::BeginOperation { .. }
             | Scheduled::Watch { .. }
             | Scheduled::Claim { .. }
-            | Scheduled::Transfer { .. } => self.process_client_item(item),
-            Scheduled::Fresh { client } => self.begin_final_operation(client),
+            | Scheduled::BankTransfer { .. } => self.process_client_item(item),
+            Scheduled::FinalOperation { client } => self.begin_final_operation(client),
         }
     }
 
     /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items do
     /// not count as events.
     fn is_stale(&mut self, item: &Scheduled) -> bool {
-        let alive = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
+        let is_current = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
             let process = &world.processes[usize::from(node.0)];
             process.is_running() && process.incarnation == incarnation
         };
@@ -99,12 +99,12 @@ impl World {
             Scheduled::DiskDone { node, .. }
             | Scheduled::DiskReported { node, .. }
             | Scheduled::DiskBlocked { node, .. }
-            | Scheduled::Processed { node } => !alive(self, *node),
-            Scheduled::Link { node, peer, up } => !alive(self, *node) || (*up && !alive(self, *peer)),
+            | Scheduled::Processed { node } => !is_current(self, *node),
+            Scheduled::Link { node, peer, up } => !is_current(self, *node) || (*up && !is_current(self, *peer)),
             Scheduled::Turn { node } => {
                 let process = &mut self.processes[usize::from(node.0)];
                 process.turn = None;
-                process.paused || !matches!(process.due, Some((_, Timer::Turn)))
+                process.paused || !matches!(process.deadline, Some((_, Timer::Turn)))
             }
             Scheduled::Timer { node } => self.timer_is_early(*node),
             Scheduled::ClientTimer { client } => self.client_timer_is_early(*client),
@@ -116,15 +116,15 @@ impl World {
         let now = self.now();
         let process = &mut self.processes[usize::from(node.0)];
         process.timer = None;
-        let Some((deadline, timer)) = process.due else { return true };
+        let Some((deadline, timer)) = process.deadline else { return true };
         if process.paused {
             return true;
         }
-        let early = timer == Timer::Turn || process.clock.when(now, deadline) > now;
-        if early {
+        let is_early = timer == Timer::Turn || process.clock.when(now, deadline) > now;
+        if is_early {
             self.schedule(node);
         }
-        early
+        is_early
     }
 
     /// Passes an input to a member, or queues it if the member is paused. It is dropped if the member is down.
@@ -137,8 +137,8 @@ impl World {
             return;
         }
         if process.paused {
-            if process.held.len() < HELD_MAX {
-                process.held.push(item);
+            if process.deferred.len() < DEFERRED_MAX {
+                process.deferred.push(item);
             }
             return;
         }
@@ -149,21 +149,21 @@ impl World {
             Scheduled::Deliver { from, message, .. } => {
                 if message_bytes(message) >= LARGE_PAYLOAD_BYTES as u64 {
                     self.availability.observe_bulk(message);
-                    if self.resources.are_finite {
-                        self.availability.transferred(to, self.queue.now());
+                    if self.resources.has_limits {
+                        self.availability.on_bulk_transfer(to, self.queue.now());
                     }
                 }
                 Some((Subject::of(message), Some(*from)))
             }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
-                self.outcome.marks.saw_request(request);
-                self.check(|ghost| ghost.received_request(to, connection, request));
+                self.outcome.marks.record_request(request);
+                self.check(|ghost| ghost.on_request(to, connection, request));
                 self.availability.on_request(to, connection, request, self.queue.now());
                 Some((request_key(request).subject, None))
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
-                self.availability.closed(to, *connection);
+                self.availability.on_close(to, *connection);
                 None
             }
             _ => None,
@@ -179,7 +179,7 @@ impl World {
     fn receive(&mut self, to: NodeId, subject: Subject, peer: Option<NodeId>, input: Input) {
         let Subject { kind, view, index } = subject;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
-            self.mark_late(to, view, index);
+            self.mark_late_message(to, view, index);
         }
         let event = ProtocolEvent { kind: EventKind::Receives(kind), node: to, view, index, peer };
         if self.trigger(&event, true) {
@@ -218,7 +218,7 @@ impl World {
         if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
             node.step(local_time, time_of_day, &mut outputs);
         }
-        node.step(local_time, callers::identify(input), &mut outputs);
+        node.step(local_time, callers::set_caller(input), &mut outputs);
         let origin = node.origin();
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
@@ -291,7 +291,7 @@ impl World {
         let is_alive = match output {
             Output::Send { to, message } => {
                 let now = self.now();
-                self.check(|ghost| ghost.sent(now, id, to, &message));
+                self.check(|ghost| ghost.on_send(now, id, to, &message));
                 self.check_callers(id, &message);
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
@@ -318,7 +318,7 @@ impl World {
                 false
             }
             Output::Stopped => {
-                self.stopped(id);
+                self.on_shutdown(id);
                 false
             }
         };
@@ -327,7 +327,7 @@ impl World {
 
     /// Sends a message to each receiver. A crash may occur between any two sends.
     fn broadcast(&mut self, id: NodeId, mut to: impl Iterator<Item = NodeId>, mut message: PeerMessage) -> bool {
-        self.miscount(id, &mut message);
+        self.corrupt_state_hash(id, &mut message);
         self.mark_message(&message);
         let Subject { kind, view, index } = Subject::of(&message);
         let outputs = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
@@ -353,10 +353,10 @@ impl World {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         self.check_traffic(from, to, &message);
-        if self.resources.are_finite && message.is_bulk() {
+        if self.resources.has_limits && message.is_bulk() {
             return self.send_bulk(from, to, key, message);
         }
-        let leaves_at = self.departure((from.0, to.0), || message_bytes(&message));
+        let leaves_at = self.departure_time((from.0, to.0), || message_bytes(&message));
         self.schedule_arrivals(leaves_at, (from, to), key, message);
     }
 
@@ -395,7 +395,7 @@ impl World {
     /// if it did not fit into the buffer.
     #[inline]
     pub(super) fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
-        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
+        let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.overrides_used);
         leaves_at.map_or(Arrivals::FULL, |leaves_at| self.network.send(leaves_at, link, key, counters, used))
     }
 
@@ -413,7 +413,7 @@ impl World {
             return false;
         }
         let now = self.now();
-        self.check(|ghost| ghost.replied(now, id, connection, &response));
+        self.check(|ghost| ghost.on_reply(now, id, connection, &response));
         self.mark_answer(&response);
         self.check_answer(id, connection, &response);
         if connection == OPERATOR {
@@ -424,12 +424,12 @@ impl World {
         let current = self
             .connections
             .get(position)
-            .filter(|current| current.node == (id, incarnation) && !current.closed)
+            .filter(|current| current.node == (id, incarnation) && !current.is_closed)
             .copied();
         if let Some(current) = current {
             let client = self.scenario.cluster.nodes + current.client.0;
             let key = MessageKey { subject, number: connection.0 };
-            let leaves_at = self.departure((id.0, client), || response_bytes(&response));
+            let leaves_at = self.departure_time((id.0, client), || response_bytes(&response));
             let arrivals = self.send_on_link(leaves_at, (id.0, client), key);
             let message_id = self.next_message_id();
             if self.listener.is_some() {
@@ -485,7 +485,7 @@ impl World {
             _ => None,
         };
         let position = self.scenario.overrides.iter().position(|entry| effect_of(entry).is_some())?;
-        self.outcome.used[position] = true;
+        self.outcome.overrides_used[position] = true;
         effect_of(&self.scenario.overrides[position])
     }
 
@@ -493,9 +493,9 @@ impl World {
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
         let entries_need_space =
-            choose.chance(500_000, Stream::Names, &[u64::from(id.0), u64::from(incarnation), op.0]);
+            choose.chance(500_000, Stream::DirectorySpace, &[u64::from(id.0), u64::from(incarnation), op.0]);
         let process = &mut self.processes[usize::from(id.0)];
-        if process.impairment.blocked && !process.disk.is_read(op) {
+        if process.impairment.is_disk_blocked && !process.disk.is_read(op) {
             self.queue.put(
                 now + BLOCKED_RETRY_INTERVAL,
                 Class::Ready,
@@ -503,15 +503,15 @@ impl World {
             );
             return;
         }
-        let (action, next, error) = if let Some(restart_after) = process.impairment.failing.take() {
+        let (action, next, error) = if let Some(restart_after) = process.impairment.pending_disk_error.take() {
             let (action, next) = process.disk.fail(op);
             // A failed read does not stop the node.
             if !matches!(action, DiskAction::Read { .. }) {
-                process.failed = Some(restart_after);
+                process.restart_after_disk_error = Some(restart_after);
             }
             self.outcome.counters.count(Counter::DiskErrors);
             (action, next, Some(DiskError::Io))
-        } else if process.impairment.full && process.disk.needs_space(op, entries_need_space) {
+        } else if process.impairment.is_disk_full && process.disk.needs_space(op, entries_need_space) {
             let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
                 choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
@@ -540,7 +540,7 @@ impl World {
                 read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()))
             }
             (None, _) => {
-                may_complete_repair = self.made_durable(id, &action) && self.budget.is_repairing(id);
+                may_complete_repair = self.on_durable(id, &action) && self.budget.is_repairing(id);
                 DiskResult::Done
             }
         };
@@ -560,11 +560,11 @@ impl World {
     /// Handles a node that has stopped itself because of a fault, and checks that the stop was justified.
     fn fence(&mut self, id: NodeId, fault: &Fault) {
         self.outcome.checks.count(Oracle::Health);
-        self.outcome.marks.saw(fault);
+        self.outcome.marks.record_variant(fault);
         if self.listener.is_some() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
-        let failed = self.processes[usize::from(id.0)].failed.take();
+        let failed = self.processes[usize::from(id.0)].restart_after_disk_error.take();
         match (fault, failed) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
@@ -580,14 +580,14 @@ impl World {
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
-            (Fault::Removed { epoch }, _) => self.leave(id, *epoch),
+            (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
             // When state hashes differ, a leader cannot tell which is wrong unless a majority shares its hash.
             (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }
             _ => self.report_violation(
                 Oracle::Health,
-                format!("{id} stops itself without a fault that justifies it: {fault}"),
+                format!("{id} stops itself although no injected fault justifies that: {fault}"),
             ),
         }
     }
@@ -596,8 +596,8 @@ impl World {
     pub(super) fn schedule(&mut self, id: NodeId) {
         let now = self.queue.now();
         let process = &mut self.processes[usize::from(id.0)];
-        process.due = process.node.as_ref().and_then(|node| node.deadline());
-        let Some((deadline, timer)) = process.due else { return };
+        process.deadline = process.node.as_ref().and_then(|node| node.deadline());
+        let Some((deadline, timer)) = process.deadline else { return };
         if timer == Timer::Turn {
             if process.turn.is_none() {
                 process.turn = Some(self.queue.put(now, Class::Turn, Scheduled::Turn { node: id }));
@@ -627,12 +627,12 @@ impl World {
             return false;
         }
         if self.listener.is_some() {
-            self.trace(TraceEvent::Noted { node: id, note: note.clone() });
+            self.trace(TraceEvent::NodeNote { node: id, note: note.clone() });
         }
         self.count_note(note);
         self.mark_note(id, note);
         self.check_overload_note(id, note);
-        self.check(|ghost| ghost.note(now, id, note));
+        self.check(|ghost| ghost.on_note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);
         }
@@ -641,9 +641,9 @@ impl World {
             Note::Leading { view, .. } => process.leading = Some(*view),
             Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
-            Note::Accepted { view, index, .. } => self.budget.acknowledged(id, *view, *index),
+            Note::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
             Note::Applied { index, digest, state_hash, .. } => {
-                self.availability.executed(id, *digest, now);
+                self.availability.on_execute(id, *digest, now);
                 self.fold_digest(index.0 ^ *state_hash);
             }
             Note::SnapshotTaken { index, state_hash } | Note::Installed { index, state_hash } => {
@@ -666,7 +666,7 @@ impl World {
 
     /// Whether this node is healed, so that no more faults are injected into it.
     pub(super) fn is_healed(&self, id: NodeId) -> bool {
-        self.healed.contains(id)
+        self.healed_nodes.contains(id)
     }
 }
 

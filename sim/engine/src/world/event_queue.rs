@@ -28,8 +28,8 @@ impl Handle {
     const CLASS_SHIFT: u32 = 62;
 
     fn new(class: Class, sequence: u64, slot: usize) -> Self {
-        assert!(slot < 1 << Self::SLOT_BITS, "every queue that feeds this one is bounded far below this");
-        assert!(sequence < 1 << (Self::CLASS_SHIFT - Self::SLOT_BITS), "a run has bounded events");
+        assert!(slot < 1 << Self::SLOT_BITS, "the number of scheduled items is bounded far below the slot limit");
+        assert!(sequence < 1 << (Self::CLASS_SHIFT - Self::SLOT_BITS), "the number of events in a run is bounded");
         Self((class as u64) << Self::CLASS_SHIFT | sequence << Self::SLOT_BITS | slot as u64)
     }
 
@@ -67,15 +67,22 @@ struct Slot<T> {
 pub struct EventQueue<T> {
     heap: BinaryHeap<Reverse<Key>>,
     slots: Vec<Slot<T>>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     sequence: u64,
-    live: usize,
+    length: usize,
     now: Time,
 }
 
 impl<T> Default for EventQueue<T> {
     fn default() -> Self {
-        Self { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), sequence: 0, live: 0, now: Time::ZERO }
+        Self {
+            heap: BinaryHeap::new(),
+            slots: Vec::new(),
+            free_slots: Vec::new(),
+            sequence: 0,
+            length: 0,
+            now: Time::ZERO,
+        }
     }
 }
 
@@ -86,16 +93,16 @@ impl<T> EventQueue<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.live
+        self.length
     }
 
     pub fn is_empty(&self) -> bool {
-        self.live == 0
+        self.length == 0
     }
 
     /// Schedules an item. A time in the past counts as now.
     pub fn put(&mut self, time: Time, class: Class, item: T) -> Handle {
-        let position = self.free.pop().map_or(self.slots.len(), |slot| slot as usize);
+        let position = self.free_slots.pop().map_or(self.slots.len(), |slot| slot as usize);
         let handle = Handle::new(class, self.sequence, position);
         self.sequence += 1;
         let slot = Slot { handle, item: Some(item) };
@@ -103,14 +110,14 @@ impl<T> EventQueue<T> {
             Some(free) => *free = slot,
             None => self.slots.push(slot),
         }
-        self.live += 1;
+        self.length += 1;
         self.heap.push(Reverse(Key::new(time.max(self.now), handle)));
         handle
     }
 
     /// Removes an item before it is due. Returns `None` if it was already taken or cancelled.
     pub fn cancel(&mut self, handle: Handle) -> Option<T> {
-        self.vacate(handle)
+        self.take_from_slot(handle)
     }
 
     /// Takes the next item if it is due by `until`, and advances the time to it.
@@ -120,7 +127,7 @@ impl<T> EventQueue<T> {
                 return None;
             }
             self.heap.pop();
-            if let Some(item) = self.vacate(key.handle()) {
+            if let Some(item) = self.take_from_slot(key.handle()) {
                 self.now = key.time();
                 return Some(item);
             }
@@ -137,19 +144,19 @@ impl<T> EventQueue<T> {
     pub fn clear(&mut self) {
         self.heap.clear();
         self.slots.clear();
-        self.free.clear();
-        (self.sequence, self.live, self.now) = (0, 0, Time::ZERO);
+        self.free_slots.clear();
+        (self.sequence, self.length, self.now) = (0, 0, Time::ZERO);
     }
 
     /// Takes the payload out of a slot, unless the slot has since been reused for another item.
-    fn vacate(&mut self, handle: Handle) -> Option<T> {
+    fn take_from_slot(&mut self, handle: Handle) -> Option<T> {
         let slot = &mut self.slots[handle.slot()];
         if slot.handle != handle {
             return None;
         }
         let item = slot.item.take()?;
-        self.free.push(handle.slot() as u32);
-        self.live -= 1;
+        self.free_slots.push(handle.slot() as u32);
+        self.length -= 1;
         Some(item)
     }
 }

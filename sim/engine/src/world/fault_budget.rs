@@ -1,6 +1,6 @@
 //! The fault budget: tracks the position of journal records on every disk, and decides which of them may be damaged.
 //!
-//! Damage is injected only where the protocol promises to survive it. The *stable members* (`core` in the code) are
+//! Damage is injected only where the protocol promises to survive it. The *stable members* are
 //! those that must make progress in the liveness phase. The rules and their reasons:
 //!
 //! 1. *Only damage that the node has promised to detect.* A record's body may rot once its id slot is durable: recovery
@@ -77,7 +77,7 @@ use iosdb_core::{
 };
 
 /// Size of an identity slot in bytes.
-const IDENTITY_SLOT: u64 = 4096;
+const IDENTITY_SLOT_BYTES: u64 = 4096;
 /// Number of identity slots.
 const IDENTITY_SLOTS: u64 = 6;
 
@@ -87,37 +87,37 @@ pub struct FaultBudget {
     /// One configuration for each quorum system that the cluster may have.
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
-    changes: bool,
-    /// The stable members: the stable machines whose disk belongs to the cluster. `core_machines` also includes the
+    may_reconfigure: bool,
+    /// The stable members: the stable machines whose disk belongs to the cluster. `stable_machines` also includes the
     /// stable machines without such a disk.
-    core: NodeSet,
-    core_machines: NodeSet,
+    stable_members: NodeSet,
+    stable_machines: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
     damaged: NodeSet,
     /// Nodes whose disk was damaged after their latest start, so that they have not detected it yet.
-    unnoticed: NodeSet,
+    damage_undetected: NodeSet,
     /// Nodes whose disk was damaged and is clean again.
     repaired: NodeSet,
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
-    liars: NodeSet,
+    lying_disks: NodeSet,
     /// Whether the plan contains rot, so that positions of records must be tracked.
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
-    eager: bool,
+    has_eager_seals: bool,
     /// Whether rules 2 and 3 are disabled.
-    beyond: bool,
+    allows_excess_damage: bool,
 }
 
 /// The known state of one disk.
 #[derive(Clone, Debug, Default)]
 struct DiskState {
-    witness: DurabilityTracker,
+    durability: DurabilityTracker,
     records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
-    identity: Vec<u64>,
+    damaged_identity_slots: Vec<u64>,
     /// Whether the disk lost everything.
-    wiped: bool,
+    is_wiped: bool,
     /// The index of the latest snapshot.
     snapshot: Option<Index>,
     /// While the disk lies: its state when the lie began.
@@ -139,19 +139,19 @@ struct RecordLocation {
     /// The id slot, once it is durable.
     slot: Option<(u64, u64)>,
     /// Whether the node promises to detect damage to the body even if there is no slot.
-    promised: bool,
-    body_rotten: bool,
-    slot_rotten: bool,
-    slot_blank: bool,
+    is_detection_promised: bool,
+    is_body_damaged: bool,
+    is_slot_damaged: bool,
+    is_slot_blank: bool,
 }
 
-/// Whether every two quorums that must intersect have a common member outside `liars`.
-pub fn has_honest_intersection(configuration: &Configuration, liars: NodeSet) -> bool {
+/// Whether every two quorums that must intersect have a common member outside `lying_disks`.
+pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeSet) -> bool {
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
     let is_unsafe = |phase2: NodeSet| {
         // The largest set that shares only liars with the phase 2 quorum.
-        let other = everyone.difference(phase2.difference(liars));
+        let other = everyone.difference(phase2.difference(lying_disks));
         quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(other)
     };
     !everyone.subsets().any(is_unsafe)
@@ -161,22 +161,23 @@ impl FaultBudget {
     /// Resets the budget for a scenario, with all disks empty.
     pub fn reset(&mut self, scenario: &Scenario) {
         let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
-        let eager = scenario.cluster.options.journal.seal == Seal::Eager;
+        let has_eager_seals = scenario.cluster.options.journal.seal == Seal::Eager;
         let configurations = scenario.configurations().expect("the scenario has been checked");
-        let (machines, core) = (scenario.cluster.members(), scenario.core());
-        let core_machines: NodeSet = if core.is_empty() { &machines } else { &core }.iter().copied().collect();
+        let (machines, declared) = (scenario.cluster.members(), scenario.stable_members());
+        let stable_machines: NodeSet =
+            if declared.is_empty() { &machines } else { &declared }.iter().copied().collect();
         let initial_members = configurations[0].quorums().members();
         let disks =
-            machines.iter().map(|id| DiskState { wiped: !initial_members.contains(*id), ..DiskState::default() });
+            machines.iter().map(|id| DiskState { is_wiped: !initial_members.contains(*id), ..DiskState::default() });
         *self = Self {
-            changes: configurations.len() > 1,
+            may_reconfigure: configurations.len() > 1,
             configurations,
-            core: core_machines.intersection(initial_members),
-            core_machines,
+            stable_members: stable_machines.intersection(initial_members),
+            stable_machines,
             disks: disks.collect(),
             tracks_records,
-            eager,
-            beyond: scenario.disk.beyond,
+            has_eager_seals,
+            allows_excess_damage: scenario.disk.has_unlimited_damage,
             ..Self::default()
         };
     }
@@ -188,10 +189,11 @@ impl FaultBudget {
         if self.configurations.iter().any(|known| known.quorums() == quorums) {
             return true;
         }
-        let clean = if self.beyond { self.core } else { self.core.difference(self.damaged) };
+        let clean =
+            if self.allows_excess_damage { self.stable_members } else { self.stable_members.difference(self.damaged) };
         let is_admitted = quorums.has_phase1_quorum(clean)
             && quorums.has_phase2_quorum(clean)
-            && has_honest_intersection(&configuration, self.liars);
+            && has_honest_intersection(&configuration, self.lying_disks);
         if is_admitted {
             self.configurations.push(configuration);
         }
@@ -199,8 +201,8 @@ impl FaultBudget {
     }
 
     /// Records that a removed member has stopped.
-    pub fn removed(&mut self, id: NodeId) {
-        self.core.remove(id);
+    pub fn record_removal(&mut self, id: NodeId) {
+        self.stable_members.remove(id);
         self.configurations.retain(|configuration| !configuration.members().contains(&id));
     }
 
@@ -214,24 +216,25 @@ impl FaultBudget {
     }
 
     /// The stable members: the nodes that must complete all work in the liveness phase.
-    pub fn core(&self) -> NodeSet {
-        self.core
+    pub fn stable_members(&self) -> NodeSet {
+        self.stable_members
     }
 
     /// Removes a member from the stable members permanently, if the others contain a quorum of each phase. Returns
     /// whether it was removed.
-    pub fn leave(&mut self, id: NodeId) -> bool {
-        let remaining = self.core.without(id);
+    pub fn remove_stable_member(&mut self, id: NodeId) -> bool {
+        let remaining = self.stable_members.without(id);
         let may_leave = self.has_phase1_quorum(remaining) && self.has_phase2_quorum(remaining);
         if may_leave {
-            self.core = remaining;
+            self.stable_members = remaining;
         }
         may_leave
     }
 
     /// Records that an operation is durable. Returns the facts that have become durable with it.
-    pub fn durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
-        let DiskState { witness, records, identity, snapshot, .. } = &mut self.disks[usize::from(id.0)];
+    pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
+        let DiskState { durability, records, damaged_identity_slots, snapshot, .. } =
+            &mut self.disks[usize::from(id.0)];
         match action {
             DiskAction::Create { file, .. } | DiskAction::Remove { file } => {
                 records.retain(|location| location.file != *file);
@@ -241,12 +244,12 @@ impl FaultBudget {
                 let covers = |slot: u64| {
                     writes.iter().any(|(offset, bytes)| *offset <= slot && slot < *offset + bytes.len() as u64)
                 };
-                identity.retain(|slot| !covers(*slot));
+                damaged_identity_slots.retain(|slot| !covers(*slot));
             }
             DiskAction::Write { .. } | DiskAction::Read { .. } => {}
         }
         let tracks_records = self.tracks_records;
-        let facts = witness.durable(action, |extent| {
+        let facts = durability.durable(action, |extent| {
             if tracks_records {
                 record_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
             }
@@ -260,11 +263,11 @@ impl FaultBudget {
     }
 
     /// Records that a node reports its own acceptance as durable.
-    pub fn acknowledged(&mut self, id: NodeId, view: View, index: Index) {
-        if self.tracks_records && self.eager {
+    pub fn record_acknowledgement(&mut self, id: NodeId, view: View, index: Index) {
+        if self.tracks_records && self.has_eager_seals {
             let mut records = self.disks[usize::from(id.0)].records.iter_mut().rev();
             if let Some(location) = records.find(|location| (location.view, location.index) == (view, index)) {
-                location.promised = true;
+                location.is_detection_promised = true;
             }
         }
     }
@@ -272,30 +275,30 @@ impl FaultBudget {
     /// Records that a node has read its disk. If recovery found nothing missing, everything that the node ever
     /// acknowledged is there or superseded, so its disk is clean again. Returns false if recovery found damage on a
     /// clean disk.
-    pub fn opened(&mut self, id: NodeId, recovered: &Recovered) -> bool {
-        self.unnoticed.remove(id);
+    pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered) -> bool {
+        self.damage_undetected.remove(id);
         let restored = recovered.base == Index::ZERO || recovered.snapshot.is_some();
         let complete = restored && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
         if complete {
             self.mark_clean(id);
         }
-        complete || self.beyond || self.damaged.contains(id)
+        complete || self.allows_excess_damage || self.damaged.contains(id)
     }
 
     /// Whether the disk of a node was damaged before its latest start, and is not repaired.
     pub fn is_repairing(&self, id: NodeId) -> bool {
-        self.damaged.contains(id) && !self.unnoticed.contains(id)
+        self.damaged.contains(id) && !self.damage_undetected.contains(id)
     }
 
     /// Records that a node reports its log and its state as complete, and has no disk operations pending.
-    pub fn reported_complete(&mut self, id: NodeId) {
-        if !self.unnoticed.contains(id) {
+    pub fn record_repair(&mut self, id: NodeId) {
+        if !self.damage_undetected.contains(id) {
             self.mark_clean(id);
         }
     }
 
     fn mark_clean(&mut self, id: NodeId) {
-        if self.damaged.contains(id) && !self.liars.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
+        if self.damaged.contains(id) && !self.lying_disks.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
             self.damaged.remove(id);
             self.repaired.insert(id);
         }
@@ -303,52 +306,52 @@ impl FaultBudget {
 
     /// Whether the clean nodes need at least one repaired disk to form a phase 1 quorum.
     pub fn relies_on_repairs(&self) -> bool {
-        let clean = self.core.difference(self.damaged);
+        let clean = self.stable_members.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
     }
 
     /// Records damage to the disk of a node.
     fn mark_damaged(&mut self, id: NodeId) {
         self.damaged.insert(id);
-        self.unnoticed.insert(id);
+        self.damage_undetected.insert(id);
     }
 
     /// Whether rule 4 allows this disk to be wiped.
     pub fn may_wipe(&self, id: NodeId, bootstrapped: bool) -> bool {
-        self.beyond || bootstrapped && !self.core.contains(id)
+        self.allows_excess_damage || bootstrapped && !self.stable_members.contains(id)
     }
 
     /// Records that an empty disk joins the cluster.
-    pub fn joins(&mut self, id: NodeId) {
-        self.core = self.core.with(id).intersection(self.core_machines);
+    pub fn record_join(&mut self, id: NodeId) {
+        self.stable_members = self.stable_members.with(id).intersection(self.stable_machines);
         self.disks[usize::from(id.0)] = DiskState::default();
         self.mark_damaged(id);
     }
 
     /// Records that a disk has lost everything.
-    pub fn wiped(&mut self, id: NodeId) {
+    pub fn record_wipe(&mut self, id: NodeId) {
         let disk = &mut self.disks[usize::from(id.0)];
-        *disk = DiskState { wiped: true, copy: disk.copy.take(), ..DiskState::default() };
+        *disk = DiskState { is_wiped: true, copy: disk.copy.take(), ..DiskState::default() };
         self.mark_damaged(id);
     }
 
     /// Whether the quorum conditions of rule 5 allow this disk to lose data undetectably.
-    pub fn may_forget(&self, id: NodeId) -> bool {
-        let is_safe = |configuration| has_honest_intersection(configuration, self.liars.with(id));
-        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.leaves_a_clean_quorum(id))
+    pub fn may_lose_data_undetected(&self, id: NodeId) -> bool {
+        let is_safe = |configuration| has_honest_intersection(configuration, self.lying_disks.with(id));
+        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.keeps_clean_quorum_without(id))
     }
 
     /// Records that a disk starts to lie.
-    pub fn lies(&mut self, id: NodeId) {
+    pub fn record_lie_start(&mut self, id: NodeId) {
         let disk = &mut self.disks[usize::from(id.0)];
-        disk.before_lie = Some(disk.saved());
-        self.liars.insert(id);
+        disk.before_lie = Some(disk.saved_state());
+        self.lying_disks.insert(id);
         self.damaged.insert(id);
     }
 
     /// Records the end of a lie. If `is_lost`, everything written since the lie began is lost; otherwise it has all
     /// become durable.
-    pub fn lie_ended(&mut self, id: NodeId, is_lost: bool) {
+    pub fn record_lie_end(&mut self, id: NodeId, is_lost: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
         if let Some(before_lie) = disk.before_lie.take().filter(|_| is_lost) {
             *disk = *before_lie;
@@ -356,9 +359,9 @@ impl FaultBudget {
     }
 
     /// Records that a disk was copied.
-    pub fn copied(&mut self, id: NodeId) {
+    pub fn record_copy(&mut self, id: NodeId) {
         let disk = &mut self.disks[usize::from(id.0)];
-        disk.copy = Some(disk.saved());
+        disk.copy = Some(disk.saved_state());
     }
 
     /// Whether this member meets the conditions that rule 6 sets for the restored member itself.
@@ -370,34 +373,34 @@ impl FaultBudget {
 
     /// Records that the copy has replaced the disk's contents. Unless `undetected` is true, the other members will
     /// reject the copy.
-    pub fn restored(&mut self, id: NodeId, undetected: bool) {
+    pub fn record_restore(&mut self, id: NodeId, undetected: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
         *disk = *disk.copy.take().expect("there is a copy to restore");
         disk.is_rejected = !undetected;
         self.damaged.insert(id);
         if undetected {
-            self.liars.insert(id);
+            self.lying_disks.insert(id);
         }
     }
 
     /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
     /// old copy, or if more identity slots are damaged than rule 3 allows.
-    pub fn may_refuse(&self, id: NodeId) -> bool {
-        let DiskState { wiped, is_rejected, identity, .. } = &self.disks[usize::from(id.0)];
-        *wiped || *is_rejected || identity.len() > 1
+    pub fn may_refuse_to_start(&self, id: NodeId) -> bool {
+        let DiskState { is_wiped, is_rejected, damaged_identity_slots, .. } = &self.disks[usize::from(id.0)];
+        *is_wiped || *is_rejected || damaged_identity_slots.len() > 1
     }
 
     /// Whether rule 2 still holds if `id` is damaged as well.
-    fn leaves_a_clean_quorum(&self, id: NodeId) -> bool {
-        if self.beyond {
+    fn keeps_clean_quorum_without(&self, id: NodeId) -> bool {
+        if self.allows_excess_damage {
             return true;
         }
-        let clean = self.core.difference(self.damaged.with(id));
-        self.has_phase1_quorum(clean) && (!self.changes || self.has_phase2_quorum(clean))
+        let clean = self.stable_members.difference(self.damaged.with(id));
+        self.has_phase1_quorum(clean) && (!self.may_reconfigure || self.has_phase2_quorum(clean))
     }
 
     /// Finds the bytes to damage for a plan line, if there are any and the rules allow it.
-    pub(super) fn choose(
+    pub(super) fn choose_rot_target(
         &self,
         choose: Chooser,
         id: NodeId,
@@ -412,16 +415,16 @@ impl FaultBudget {
         }
         let rng_key = [u64::from(id.0), part as u64, index.unwrap_or(0)];
         if part == RotPart::Identity {
-            if !disk.identity.is_empty() && !self.beyond {
+            if !disk.damaged_identity_slots.is_empty() && !self.allows_excess_damage {
                 return RotTarget::Forbidden;
             }
-            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &rng_key) * IDENTITY_SLOT;
-            return RotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT));
+            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &rng_key) * IDENTITY_SLOT_BYTES;
+            return RotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT_BYTES));
         }
         if part == RotPart::Snapshot {
             return match disk.snapshot {
                 None => RotTarget::Nothing,
-                Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
+                Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
                 Some(index) => RotTarget::Snapshot(FileId::Snapshot(index.0)),
             };
         }
@@ -431,7 +434,7 @@ impl FaultBudget {
             let last = (files.len() as u64).saturating_sub(1);
             return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
                 None => RotTarget::Nothing,
-                Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
+                Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
                 Some(file) => RotTarget::Segment(*file),
             };
         }
@@ -452,12 +455,12 @@ impl FaultBudget {
         };
         match found {
             None => RotTarget::Nothing,
-            Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
+            Some(_) if !self.keeps_clean_quorum_without(id) => RotTarget::Forbidden,
             Some((position, location)) => {
                 let extent = if part == RotPart::Body {
                     location.body
                 } else {
-                    location.slot.expect("a slot that fits is there")
+                    location.slot.expect("an eligible record has a slot")
                 };
                 RotTarget::Bytes(Some(*position), location.file, extent)
             }
@@ -478,9 +481,13 @@ impl FaultBudget {
         let all: Vec<(u64, u64)> = match part {
             RotPart::Body => records.map(|location| location.body).collect(),
             RotPart::Slot => records.filter_map(|location| location.slot).collect(),
-            RotPart::Identity => (0..IDENTITY_SLOTS).map(|slot| (slot * IDENTITY_SLOT, IDENTITY_SLOT)).collect(),
+            RotPart::Identity => {
+                (0..IDENTITY_SLOTS).map(|slot| (slot * IDENTITY_SLOT_BYTES, IDENTITY_SLOT_BYTES)).collect()
+            }
             RotPart::Segment => Vec::new(),
-            RotPart::Snapshot => vec![(target.0.saturating_sub(SNAPSHOT_ROT).max(SNAPSHOT_HEADER), SNAPSHOT_ROT)],
+            RotPart::Snapshot => {
+                vec![(target.0.saturating_sub(SNAPSHOT_ROT_BYTES).max(SNAPSHOT_HEADER_BYTES), SNAPSHOT_ROT_BYTES)]
+            }
         };
         let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != target.0).collect();
         let last = (others.len() as u64).checked_sub(1)?;
@@ -489,7 +496,7 @@ impl FaultBudget {
 
     /// Whether this is the newest record on a disk with eager seals.
     pub(super) fn is_newest_sealed_eagerly(&self, id: NodeId, record: Option<usize>) -> bool {
-        self.eager && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
+        self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }
 
     /// Records damage that has been done.
@@ -506,8 +513,8 @@ impl FaultBudget {
         if damage == Damage::Unreadable {
             let overlaps = |(from, count): (u64, u64)| from < offset + length && offset < from + count;
             for location in disk.records.iter_mut().filter(|location| location.file == file) {
-                location.body_rotten |= overlaps(location.body);
-                location.slot_rotten |= location.slot.is_some_and(overlaps);
+                location.is_body_damaged |= overlaps(location.body);
+                location.is_slot_damaged |= location.slot.is_some_and(overlaps);
             }
         }
         match record {
@@ -516,12 +523,12 @@ impl FaultBudget {
                 self.mark_damaged(id);
             }
             None if part == RotPart::Snapshot => self.mark_damaged(id),
-            None => disk.identity.push(offset),
+            None => disk.damaged_identity_slots.push(offset),
             Some(position) => {
                 let location = &mut disk.records[position];
-                location.body_rotten |= part == RotPart::Body;
-                location.slot_rotten |= part == RotPart::Slot;
-                location.slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
+                location.is_body_damaged |= part == RotPart::Body;
+                location.is_slot_damaged |= part == RotPart::Slot;
+                location.is_slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
                 self.mark_damaged(id);
             }
         }
@@ -544,9 +551,9 @@ pub(super) enum RotTarget {
 }
 
 /// Size of a snapshot's header in bytes.
-pub(super) const SNAPSHOT_HEADER: u64 = 4096;
+pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
 /// The number of bytes after a snapshot's header that rot at once.
-pub(super) const SNAPSHOT_ROT: u64 = 64;
+pub(super) const SNAPSHOT_ROT_BYTES: u64 = 64;
 
 /// Records the position of a record or of its slot.
 fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
@@ -572,16 +579,16 @@ fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact,
         digest,
         body: extent,
         slot: None,
-        promised: false,
-        body_rotten: false,
-        slot_rotten: false,
-        slot_blank: false,
+        is_detection_promised: false,
+        is_body_damaged: false,
+        is_slot_damaged: false,
+        is_slot_blank: false,
     });
 }
 
 impl DiskState {
     /// A copy of the current state.
-    fn saved(&self) -> Box<DiskState> {
+    fn saved_state(&self) -> Box<DiskState> {
         Box::new(DiskState { before_lie: None, copy: None, ..self.clone() })
     }
 
@@ -596,14 +603,14 @@ impl RecordLocation {
     fn allows(&self, part: RotPart, damage: Damage) -> bool {
         match part {
             RotPart::Body => self.is_detectable(),
-            RotPart::Slot => self.slot.is_some() && (damage != Damage::Zero || !self.body_rotten),
+            RotPart::Slot => self.slot.is_some() && (damage != Damage::Zero || !self.is_body_damaged),
             RotPart::Identity | RotPart::Snapshot | RotPart::Segment => false,
         }
     }
 
     /// Whether recovery must notice damage to the body.
     fn is_detectable(&self) -> bool {
-        (self.slot.is_some() || self.promised) && !self.slot_blank
+        (self.slot.is_some() || self.is_detection_promised) && !self.is_slot_blank
     }
 }
 

@@ -23,14 +23,14 @@ impl World {
             Ok(decoded) => {
                 self.report_violation(
                     Oracle::Encoding,
-                    format!("{message:?} was encoded and came back as {decoded:?}"),
+                    format!("{message:?} was encoded and then decoded as {decoded:?}"),
                 );
                 None
             }
             Err(error) => {
                 self.report_violation(
                     Oracle::Encoding,
-                    format!("{message:?} was encoded and came back as an error: {error}"),
+                    format!("{message:?} was encoded but cannot be decoded: {error}"),
                 );
                 None
             }
@@ -50,7 +50,7 @@ impl World {
     pub(super) fn check_undecodable<M: Framed + Debug>(&mut self, frame: Vec<u8>) {
         self.outcome.checks.count(Oracle::Encoding);
         if let Ok(message) = wire::decode_frame::<M>(&frame.into()) {
-            self.report_violation(Oracle::Encoding, format!("a damaged frame was taken for {message:?}"));
+            self.report_violation(Oracle::Encoding, format!("a damaged frame was decoded as {message:?}"));
         }
     }
 

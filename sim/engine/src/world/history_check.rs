@@ -22,7 +22,7 @@ impl World {
         let verdict = if self.choose.chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
             check(&self.history)
         } else {
-            let executed = self.executed();
+            let executed = self.execution_order();
             check_with_witness(&self.history, &executed)
         };
         match verdict {
@@ -36,10 +36,10 @@ impl World {
     }
 
     /// The operations that took effect, in log order.
-    pub(super) fn executed(&mut self) -> Vec<usize> {
+    pub(super) fn execution_order(&mut self) -> Vec<usize> {
         let keyed = self.records.iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();
-        let order = self.ghost().order();
+        let order = self.ghost().execution_order();
         order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied()).collect()
     }
 }

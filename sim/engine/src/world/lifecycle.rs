@@ -40,31 +40,31 @@ impl World {
     }
 
     /// Restarts a node whose downtime is over. In the liveness phase, only healed nodes restart.
-    pub(super) fn start_again(&mut self, node: NodeId, incarnation: IncarnationNumber) {
+    pub(super) fn restart_after_downtime(&mut self, node: NodeId, incarnation: IncarnationNumber) {
         let is_latest = self.processes[usize::from(node.0)].incarnation == incarnation;
         if is_latest && (self.phase == Phase::Safety || self.is_healed(node)) {
             self.start(node);
         }
     }
 
-    pub(super) fn crash(&mut self, id: NodeId, power: bool, restart_after: Option<Span>) -> bool {
+    pub(super) fn crash(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) -> bool {
         if !self.processes[usize::from(id.0)].is_running() {
             return false;
         }
-        self.outcome.counters.count(if power { Counter::CrashesPower } else { Counter::CrashesProcess });
+        self.outcome.counters.count(if is_power_loss { Counter::CrashesPower } else { Counter::CrashesProcess });
         if self.listener.is_some() {
-            self.trace(TraceEvent::Crashed { node: id, power });
+            self.trace(TraceEvent::Crashed { node: id, power: is_power_loss });
         }
-        self.stop(id, power, restart_after);
+        self.stop(id, is_power_loss, restart_after);
         true
     }
 
     /// Handles a node's report that it has shut down.
-    pub(super) fn stopped(&mut self, id: NodeId) {
+    pub(super) fn on_shutdown(&mut self, id: NodeId) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Stopped { node: id });
         }
-        match self.processes[usize::from(id.0)].stopping.take() {
+        match self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
             Some(restart_after) => {
                 self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))))
@@ -75,26 +75,26 @@ impl World {
 
     /// Removes the node and keeps its disk. Peers and clients are notified if only the process died, but not if the
     /// machine lost power.
-    pub(super) fn stop(&mut self, id: NodeId, power: bool, restart_after: Option<Span>) {
+    pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
         let now = self.now();
-        self.availability.stopped(id, now);
+        self.availability.on_stop(id, now);
         self.free_resources(id);
         self.observe_stop();
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
-        (process.node, process.due) = (None, None);
+        (process.node, process.deadline) = (None, None);
         process.paused = false;
-        process.held.clear();
+        process.deferred.clear();
         process.leading = None;
         process.links.fill(None);
-        process.failed = None;
-        process.stopping = None;
-        process.is_powered_off = power;
+        process.restart_after_disk_error = None;
+        process.restart_after_stop = None;
+        process.is_powered_off = is_power_loss;
         for handle in [process.turn.take(), process.timer.take().map(|(handle, _)| handle)].into_iter().flatten() {
             self.queue.cancel(handle);
         }
-        if power {
+        if is_power_loss {
             self.lose_power(id);
         } else {
             self.end_lie(id, false);
@@ -139,8 +139,8 @@ impl World {
             self.outcome.counters.count(Counter::SyncsForgotten);
             self.describe(id, || FaultText {
                 label: "disk forgets",
-                trace: "disk has lost all it lied about".into(),
-                story: format!("{id}'s disk is set back to the moment when it started to lie, and nothing reveals it."),
+                trace: "disk loses all falsely synced writes".into(),
+                story: format!("{id}'s disk is rolled back, undetectably, to the moment when it started to lie."),
             });
         }
         let counters = &mut self.outcome.counters;
@@ -184,29 +184,29 @@ impl World {
             (Ok(node), Some(recovered)) => {
                 let process = &mut self.processes[position];
                 process.node = Some(node);
-                if process.impairment.blocked {
+                if process.impairment.is_disk_blocked {
                     let node = (id, process.incarnation);
                     self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
                 if self.listener.is_some() {
                     self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
                 }
-                if !self.budget.opened(id, &recovered) {
-                    let text = format!("{id} finds damage on a disk that has none, or none that was not repaired");
+                if !self.budget.record_recovery(id, &recovered) {
+                    let text = format!("{id} finds damage on a disk that is undamaged or fully repaired");
                     self.report_violation(Oracle::Recovery, text);
                 }
-                self.check(|ghost| ghost.restarted(now, id, &recovered));
+                self.check(|ghost| ghost.on_restart(now, id, &recovered));
                 self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);
             }
-            (Err(error), None) if self.budget.may_refuse(id) => {
+            (Err(error), None) if self.budget.may_refuse_to_start(id) => {
                 self.outcome.counters.count(Counter::OpensRefused);
                 if self.listener.is_some() {
-                    self.trace(TraceEvent::Refused { node: id, why: error.to_string() });
+                    self.trace(TraceEvent::StartRefused { node: id, why: error.to_string() });
                 }
             }
             (Err(error), _) => self.report_violation(Oracle::Health, format!("{id} does not open: {error}")),
-            (Ok(_), None) => unreachable!("a node opens with what its disk held"),
+            (Ok(_), None) => unreachable!("opening a node always yields a recovery result"),
         }
         true
     }
@@ -218,12 +218,12 @@ impl World {
         let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
-        let is_older = is_older && self.choose.chance(500_000, Stream::Program, &rng_key);
+        let is_older = is_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
         let older_level = || {
             self.choose.between(
                 1,
                 u64::from(iosdb_core::NEWEST_LEVEL) - 1,
-                Stream::Program,
+                Stream::SoftwareVersion,
                 &[rng_key[0], rng_key[1], 1],
             )
         };
@@ -269,13 +269,13 @@ impl World {
         if !mem::replace(&mut process.paused, false) {
             return false;
         }
-        self.mark_waking(id);
+        self.mark_resume(id);
         self.availability.disturb(id, now);
         if self.listener.is_some() {
             self.trace(TraceEvent::Resumed { end: Endpoint::Node(id) });
         }
         let process = &mut self.processes[usize::from(id.0)];
-        for item in mem::take(&mut process.held) {
+        for item in mem::take(&mut process.deferred) {
             self.count_as_in_flight(&item);
             self.queue.put(now, Class::Ready, item);
         }
@@ -296,9 +296,9 @@ impl World {
             self.queue.put(now, Class::Ready, item);
         }
         if was_paused {
-            self.change_flow(client_id);
+            self.on_backpressure_change(client_id);
         }
-        self.schedule_client(client_id);
+        self.schedule_client_timer(client_id);
     }
 
     /// Counts an item as in flight on its link again, after it has waited for a paused receiver.
@@ -308,11 +308,11 @@ impl World {
             Scheduled::Request { connection, .. }
             | Scheduled::ClientClosed { connection, .. }
             | Scheduled::Unreadable { connection, by_client: false } => {
-                let (client, node) = self.ends(*connection);
+                let (client, node) = self.link_ends(*connection);
                 self.network.requeued(client, node);
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
-                let (client, node) = self.ends(*connection);
+                let (client, node) = self.link_ends(*connection);
                 self.network.requeued(node, client);
             }
             _ => {}

@@ -1,4 +1,4 @@
-//! The liveness phase: the stable members (`core` in the code) are healed permanently, the others stay broken, and all
+//! The liveness phase: the stable members are healed permanently, the others stay broken, and all
 //! work must finish.
 //!
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
@@ -55,10 +55,10 @@ impl World {
                 true
             }
             (Phase::Silence(_), _) => {
-                let why = self.pending_repair().unwrap_or_else(|| "it had no time".to_string());
+                let why = self.pending_repair().unwrap_or_else(|| "the time limit was too short".to_string());
                 self.report_violation(
                     Oracle::Liveness,
-                    format!("the healed core did not repair itself in time: {why}"),
+                    format!("the stable members did not repair themselves in time: {why}"),
                 );
                 false
             }
@@ -79,7 +79,7 @@ impl World {
         for process in &mut self.processes {
             (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
         }
-        self.heal_nodes(self.budget.core());
+        self.heal_nodes(self.budget.stable_members());
         if !self.is_bootstrapped() {
             self.heal_nodes(self.processes.iter().map(|process| process.id).collect());
         }
@@ -91,12 +91,12 @@ impl World {
         self.check_message_budget();
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
-        (self.phase, self.settled, self.goal) = (Phase::Liveness(self.now() + within), None, None);
+        (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
         self.phase_start = self.progress();
         self.release_claims();
         for client_id in 0..self.scenario.cluster.clients {
             self.resume_client(client_id);
-            self.clients[usize::from(client_id)].final_operations = FINAL_OPERATIONS;
+            self.clients[usize::from(client_id)].final_operations_left = FINAL_OPERATIONS;
             self.begin_final_operation(client_id);
         }
     }
@@ -104,8 +104,8 @@ impl World {
     /// Whether the cluster is known to be bootstrapped. This is true if a stable member has promised a view, because
     /// members promise views only after the bootstrap.
     pub(super) fn is_bootstrapped(&self) -> bool {
-        let core = self.budget.core();
-        let mut nodes = core.iter().filter_map(|id| self.processes[usize::from(id.0)].node.as_ref());
+        let stable = self.budget.stable_members();
+        let mut nodes = stable.iter().filter_map(|id| self.processes[usize::from(id.0)].node.as_ref());
         nodes.any(|node| node.status().view > View::ZERO)
     }
 
@@ -113,7 +113,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Healed { nodes });
         }
-        self.healed = nodes;
+        self.healed_nodes = nodes;
         self.network.heal_permanently(nodes);
         self.release_unclogged();
         for id in nodes.iter() {
@@ -142,7 +142,7 @@ impl World {
     fn restore_links(&mut self, id: NodeId) {
         let now = self.now();
         let incarnation = self.processes[usize::from(id.0)].incarnation;
-        for peer in self.healed.without(id).iter() {
+        for peer in self.healed_nodes.without(id).iter() {
             let peer_incarnation = self.processes[usize::from(peer.0)].incarnation;
             let at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
             self.queue.put(
@@ -156,55 +156,56 @@ impl World {
     /// Submits a client's next operation of the liveness phase: first a write, then a read of the written key.
     pub(super) fn begin_final_operation(&mut self, client_id: u8) {
         if let Some(subject) = self.subject.clone() {
-            return self.submit_request(&subject, client_id, Origin::Fresh);
+            return self.submit_request(&subject, client_id, Origin::Liveness);
         }
         let key = format!("fresh{client_id}").into_bytes();
-        let verb = if self.clients[usize::from(client_id)].final_operations == FINAL_OPERATIONS {
-            let value = format!("fresh{}", self.clients[usize::from(client_id)].begun).into_bytes();
+        let verb = if self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS {
+            let value = format!("fresh{}", self.clients[usize::from(client_id)].operations_begun).into_bytes();
             Verb::Put(key, value)
         } else {
             Verb::Get(key)
         };
-        self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Fresh);
+        self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Liveness);
     }
 
     /// Schedules the next operation, or a retry, after an operation of the liveness phase has ended.
     pub(super) fn final_operation_ended(&mut self, client_id: u8, done: bool) {
         let client = &mut self.clients[usize::from(client_id)];
-        client.final_operations -= u8::from(done);
-        if client.final_operations > 0 {
+        client.final_operations_left -= u8::from(done);
+        if client.final_operations_left > 0 {
             let at = self.now() + RETRY_DELAY;
-            self.queue.put(at, Class::Ready, Scheduled::Fresh { client: client_id });
+            self.queue.put(at, Class::Ready, Scheduled::FinalOperation { client: client_id });
         }
     }
 
     /// Whether all work that the liveness phase requires is done.
-    pub(super) fn is_done(&mut self) -> bool {
+    pub(super) fn is_liveness_phase_done(&mut self) -> bool {
         // Called after every event, so the cheap conditions come first.
-        let clients_done = self.clients.iter().all(|client| client.final_operations == 0 && client.pending.is_empty());
-        clients_done && self.has_caught_up() && self.is_all_delivered() && self.has_converged()
+        let clients_done =
+            self.clients.iter().all(|client| client.final_operations_left == 0 && client.pending.is_empty());
+        clients_done && self.has_caught_up() && self.are_watches_and_claims_done() && self.has_converged()
     }
 
     /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, this is
     /// no longer checked: they accept no events, and a late copy of a request may still change the store.
-    fn is_all_delivered(&self) -> bool {
-        self.settled.is_some() || self.lagging_watchers().next().is_none() && self.unfinished_claims().is_none()
+    fn are_watches_and_claims_done(&self) -> bool {
+        self.settles_at.is_some() || self.lagging_watchers().next().is_none() && self.unfinished_claims().is_none()
     }
 
     /// Whether all stable members have the same commit index and the same applied index. Checked some time after the
     /// clients' last message.
     fn has_converged(&mut self) -> bool {
         let now = self.now();
-        let settled = match self.settled {
-            Some(settled) => settled,
+        let settles_at = match self.settles_at {
+            Some(settles_at) => settles_at,
             None => self.silence_clients(),
         };
-        if now < settled {
+        if now < settles_at {
             return false;
         }
-        let mut indexes = self.core_indexes();
+        let mut indexes = self.stable_indexes();
         let first = indexes.next();
-        self.leader_is_cut_off() || indexes.all(|pair| Some(pair) == first)
+        self.leader_may_be_cut_off() || indexes.all(|pair| Some(pair) == first)
     }
 
     /// Stops all clients. Returns the time by which everything still in flight must have finished.
@@ -212,34 +213,37 @@ impl World {
         for client in &mut self.clients {
             client.paused = true;
         }
-        let settled = self.now() + self.scenario.cluster.options.election_timeout;
-        self.settled = Some(settled);
-        settled
+        let settles_at = self.now() + self.scenario.cluster.options.election_timeout;
+        self.settles_at = Some(settles_at);
+        settles_at
     }
 
     fn has_caught_up(&mut self) -> bool {
-        let furthest = self.core_applied().max().unwrap_or(Index::ZERO);
-        let goal = *self.goal.get_or_insert(furthest);
-        self.leader_is_cut_off() || self.core_applied().all(|index| index >= goal)
+        let furthest = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
+        let catch_up_index = *self.catch_up_index.get_or_insert(furthest);
+        self.leader_may_be_cut_off() || self.stable_applied_indexes().all(|index| index >= catch_up_index)
     }
 
     /// Whether the leader is not a stable member, so that it may be cut off from some stable members forever.
-    pub(super) fn leader_is_cut_off(&self) -> bool {
+    pub(super) fn leader_may_be_cut_off(&self) -> bool {
         let leader = self.resolve(Target::Leader, None);
-        leader.is_some_and(|leader| !self.budget.core().contains(leader))
+        leader.is_some_and(|leader| !self.budget.stable_members().contains(leader))
     }
 
     /// The commit index and the last executed index of each stable member.
-    fn core_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
+    fn stable_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
         let indexes = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
-        let core = self.budget.core();
-        core.iter()
+        let stable = self.budget.stable_members();
+        stable
+            .iter()
             .map(move |id| self.processes[usize::from(id.0)].node.as_ref().map_or_else(Default::default, indexes))
     }
 
-    pub(super) fn core_applied(&self) -> impl Iterator<Item = Index> {
-        let core = self.budget.core();
-        core.iter().map(|id| self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied()))
+    pub(super) fn stable_applied_indexes(&self) -> impl Iterator<Item = Index> {
+        let stable = self.budget.stable_members();
+        stable
+            .iter()
+            .map(|id| self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied()))
     }
 
     /// The number of events that the run may have had by now.
@@ -249,15 +253,15 @@ impl World {
 
     /// Describes the work that did not finish in time.
     fn describe_unfinished_work(&self) -> String {
-        let mut text = String::from("not everything finished in time after the core healed:");
+        let mut text = String::from("not everything finished in time after the stable members were healed:");
         for client in &self.clients {
             let numbers: Vec<u32> = client.pending.iter().map(|position| self.records[*position].number).collect();
             if !numbers.is_empty() {
                 text.push_str(&format!(" c{} still waits for its operations {numbers:?};", client.id));
-            } else if client.final_operations > 0 {
+            } else if client.final_operations_left > 0 {
                 text.push_str(&format!(
                     " c{} still has {} new operations to complete;",
-                    client.id, client.final_operations
+                    client.id, client.final_operations_left
                 ));
             }
         }
@@ -267,10 +271,10 @@ impl World {
         for client_id in self.lagging_watchers() {
             text.push_str(&format!(" c{client_id} still lacks events of its watches;"));
         }
-        let (commit_indexes, applied): (Vec<Index>, Vec<Index>) = self.core_indexes().unzip();
+        let (commit_indexes, applied): (Vec<Index>, Vec<Index>) = self.stable_indexes().unzip();
         text.push_str(&format!(
-            " the core {} has executed {applied:?} with commit indexes {commit_indexes:?}",
-            self.budget.core()
+            " the stable members {} have executed {applied:?} with commit indexes {commit_indexes:?}",
+            self.budget.stable_members()
         ));
         text
     }

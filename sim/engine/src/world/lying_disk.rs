@@ -31,15 +31,16 @@ pub enum DiskVersion {
 
 impl World {
     /// Makes a disk start to lie about syncs, if rule 5 of the fault budget allows it.
-    pub(super) fn lie(&mut self, id: NodeId) -> bool {
+    pub(super) fn start_lying(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
-        let copied = self.processes[usize::from(id.0)].copied.is_some();
-        if copied || !self.budget.may_forget(id) || !self.ghost().has_durable(id, incarnation) {
+        let copied = self.processes[usize::from(id.0)].copied_in.is_some();
+        if copied || !self.budget.may_lose_data_undetected(id) || !self.ghost().is_incarnation_durable(id, incarnation)
+        {
             self.outcome.counters.count(Counter::LiesRefused);
             return false;
         }
-        self.processes[usize::from(id.0)].disk.lie();
-        self.budget.lies(id);
+        self.processes[usize::from(id.0)].disk.start_lying();
+        self.budget.record_lie_start(id);
         self.ghost().save_rollback_point(id);
         self.describe(id, || FaultText {
             label: "disk lies",
@@ -50,36 +51,36 @@ impl World {
     }
 
     /// Ends a lie. Returns whether everything written since it began is lost, which only a power loss can cause.
-    pub(super) fn end_lie(&mut self, id: NodeId, power: bool) -> bool {
+    pub(super) fn end_lie(&mut self, id: NodeId, is_power_loss: bool) -> bool {
         let position = usize::from(id.0);
-        if !self.processes[position].disk.lies() {
+        if !self.processes[position].disk.is_lying() {
             return false;
         }
-        let is_lost = power && !self.ghost().has_campaigned(id);
+        let is_lost = is_power_loss && !self.ghost().has_campaigned(id);
         if !is_lost {
             self.processes[position].disk.stop_lying();
         }
-        self.budget.lie_ended(id, is_lost);
+        self.budget.record_lie_end(id, is_lost);
         self.ghost().resolve_rollback(id, is_lost);
         is_lost
     }
 
     /// Copies a node's data directory while the node runs.
-    pub(super) fn copy(&mut self, id: NodeId) -> bool {
+    pub(super) fn copy_disk(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
         // For a disk that has joined, the incarnations that its peers have seen are unknown: a delayed `Hello` may come
         // from the disk that it replaced.
-        if !self.ghost().has_durable(id, incarnation) || self.has_joined(id) {
+        if !self.ghost().is_incarnation_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.copy();
-        process.copied = Some(incarnation);
-        self.budget.copied(id);
+        process.copied_in = Some(incarnation);
+        self.budget.record_copy(id);
         self.ghost().save_rollback_point(id);
         self.describe(id, || FaultText {
             label: "disk copied",
-            trace: "disk is copied aside".into(),
+            trace: "disk is copied".into(),
             story: format!("A copy of {id}'s data directory is taken."),
         });
         true
@@ -88,17 +89,18 @@ impl World {
     /// The incarnation of a node, provided that its disk does not lie and is not an old copy.
     fn incarnation_for_rollback(&self, id: NodeId) -> Option<Incarnation> {
         let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
-        let node = node.as_ref().filter(|_| !disk.lies() && *disk_version == DiskVersion::Current);
+        let node = node.as_ref().filter(|_| !disk.is_lying() && *disk_version == DiskVersion::Current);
         node.map(|node| node.status().incarnation)
     }
 
     /// Replaces the contents of a disk with the copy, if rules 5 and 6 of the fault budget allow it.
-    pub(super) fn restore(&mut self, id: NodeId) -> bool {
+    pub(super) fn restore_disk(&mut self, id: NodeId) -> bool {
         let position = usize::from(id.0);
-        let Process { copied, disk_version, .. } = &self.processes[position];
+        let Process { copied_in: copied, disk_version, .. } = &self.processes[position];
         let Some(copied) = copied.filter(|_| *disk_version == DiskVersion::Current) else { return false };
-        let undetected =
-            self.ghost().has_durable(id, copied) && self.budget.may_forget(id) && !self.ghost().has_campaigned(id);
+        let undetected = self.ghost().is_incarnation_durable(id, copied)
+            && self.budget.may_lose_data_undetected(id)
+            && !self.ghost().has_campaigned(id);
         let next = Incarnation(copied.0 + 1);
         let is_rejected =
             self.budget.may_reject_old_copy(id, self.is_bootstrapped()) && self.peers_saw_later_incarnation(id, next);
@@ -113,14 +115,18 @@ impl World {
         self.break_links(id);
         let process = &mut self.processes[position];
         process.disk.restore();
-        process.copied = None;
+        process.copied_in = None;
         process.disk_version = if undetected { DiskVersion::Current } else { DiskVersion::OldCopy };
-        self.budget.restored(id, undetected);
+        self.budget.record_restore(id, undetected);
         self.ghost().resolve_rollback(id, undetected);
         if !undetected {
             self.ghost().mark_rejected(id);
         }
-        self.outcome.counters.count(if undetected { Counter::CopiesUnseen } else { Counter::CopiesKnown });
+        self.outcome.counters.count(if undetected {
+            Counter::OldCopiesUndetectable
+        } else {
+            Counter::OldCopiesDetectable
+        });
         self.describe(id, || FaultText {
             label: "old copy",
             trace: "disk holds an old copy".into(),
@@ -149,7 +155,7 @@ impl World {
     /// Handles a member that stops itself because its disk is an old copy, and schedules its restart.
     pub(super) fn reject_old_copy(&mut self, id: NodeId) {
         self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
-        self.outcome.counters.count(Counter::CopiesTurnedAway);
+        self.outcome.counters.count(Counter::OldCopiesRejected);
         self.stop(id, false, Some(RESTART_DELAY));
     }
 
@@ -166,10 +172,7 @@ impl World {
             DiskVersion::Current => true,
             DiskVersion::OldCopy => self.peers_saw_later_incarnation(id, recovered.identity.incarnation),
             DiskVersion::Rejected => {
-                self.report_violation(
-                    Oracle::Health,
-                    format!("{id} opens an old copy that the others have turned away"),
-                );
+                self.report_violation(Oracle::Health, format!("{id} opens an old copy that the others have rejected"));
                 false
             }
         }

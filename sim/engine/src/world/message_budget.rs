@@ -20,19 +20,19 @@ const REASONS_BASE: u64 = 20;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
     at: Time,
-    sent: u64,
+    messages_sent: u64,
     /// Messages held back on clogged links. Each may cause one more message when it arrives.
-    stuck: u64,
-    ended: u64,
+    clogged_messages: u64,
+    operations_ended: u64,
     /// The number of executed indexes, summed over the stable members.
-    executed: u64,
+    indexes_executed: u64,
     /// Acceptances that became durable. A slow disk may finish them long after their indexes were executed.
-    accepted: u64,
-    furthest: Index,
+    acceptances: u64,
+    highest_applied: Index,
     /// Proposals that fill the gaps of new views. They might still be unexecuted when all clients are done.
-    gaps: u64,
+    gap_proposals: u64,
     /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
-    last: Index,
+    last_index: Index,
 }
 
 impl World {
@@ -42,21 +42,21 @@ impl World {
         let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
         Progress {
             at: self.now(),
-            sent: self.outcome.sent.total(),
-            stuck: self.stuck.len() as u64,
-            ended: (self.records.len() - pending) as u64,
-            executed: self.core_applied().map(|index| index.0).sum(),
-            accepted: self.outcome.counters.get(Counter::Accepted),
-            furthest: self.core_applied().max().unwrap_or(Index::ZERO),
-            gaps: self.outcome.counters.get(Counter::GapsFilled),
-            last: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
+            messages_sent: self.outcome.sent.total(),
+            clogged_messages: self.clogged_items.len() as u64,
+            operations_ended: (self.records.len() - pending) as u64,
+            indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
+            acceptances: self.outcome.counters.get(Counter::Accepted),
+            highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
+            gap_proposals: self.outcome.counters.get(Counter::GapsFilled),
+            last_index: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
         }
     }
 
     /// Checks the number of messages when everything is done.
     pub(super) fn check_message_budget(&mut self) {
         let (before, now) = (self.phase_start, self.progress());
-        let (sent, limit) = (now.sent - before.sent, self.messages_max(before, now));
+        let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(before, now));
         if sent > limit {
             let took = now.at.since(before.at);
             let text = format!("everything finished within {took}, but it took {sent} messages; the limit is {limit}");
@@ -68,12 +68,16 @@ impl World {
         let nodes = self.processes.len() as u64;
         let heartbeats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes its log again, so its applied index may have dropped.
-        let learned = now.executed.saturating_sub(before.executed).max(now.accepted.saturating_sub(before.accepted));
-        let new_work = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
-        let gaps = now.gaps.saturating_sub(before.gaps);
-        let in_flight = now.last.0.saturating_sub(now.furthest.0);
-        let work = learned + 2 * new_work + gaps + in_flight;
-        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * heartbeats + work) + before.stuck
+        let learned = now
+            .indexes_executed
+            .saturating_sub(before.indexes_executed)
+            .max(now.acceptances.saturating_sub(before.acceptances));
+        let new_work = now.highest_applied.0.saturating_sub(before.highest_applied.0)
+            + (now.operations_ended - before.operations_ended);
+        let gap_proposals = now.gap_proposals.saturating_sub(before.gap_proposals);
+        let in_flight = now.last_index.0.saturating_sub(now.highest_applied.0);
+        let work = learned + 2 * new_work + gap_proposals + in_flight;
+        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * heartbeats + work) + before.clogged_messages
     }
 }
 
@@ -91,10 +95,10 @@ mod tests {
         let outcome = world.run(&generate(Profile::Calm, 1));
         assert_eq!(outcome.violation, None);
         let limit = world.messages_max(world.phase_start, world.progress());
-        let sent = outcome.sent.total() - world.phase_start.sent;
-        assert!(world.phase_start.sent > 0 && sent < limit, "{sent} of {limit}, {:?}", world.phase_start);
+        let sent = outcome.sent.total() - world.phase_start.messages_sent;
+        assert!(world.phase_start.messages_sent > 0 && sent < limit, "{sent} of {limit}, {:?}", world.phase_start);
         // The outcome was already returned, so the counters start from zero here.
-        world.phase_start.sent = 0;
+        world.phase_start.messages_sent = 0;
         for (count, violated) in [(limit, false), (1, true)] {
             (0..count).for_each(|_| world.outcome.sent.count(MessageKind::Hello));
             world.check_message_budget();

@@ -4,65 +4,65 @@
 //! as long as the check. The cost of reading the clock is measured beforehand and subtracted.
 
 use super::World;
-use crate::{ghost::Ghost, guard::run_caught, scenario::Scenario};
+use crate::{ghost::Ghost, guard::run_catching_panics, scenario::Scenario};
 
 /// A clock that counts nanoseconds from an arbitrary start. It is passed in because the simulator itself reads no real
 /// clock.
-pub type Nanos = fn() -> u64;
+pub type NanoClock = fn() -> u64;
 
 /// The real time spent in some runs, in nanoseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Split {
-    pub total: u64,
-    /// The part of `total` spent in the ghost, the tracking of durable records and the history check.
-    pub checking: u64,
+pub struct TimeBreakdown {
+    pub total_nanos: u64,
+    /// The part of `total_nanos` spent in the ghost, the tracking of durable records and the history check.
+    pub checking_nanos: u64,
 }
 
-impl Split {
+impl TimeBreakdown {
     /// The share of time spent in checks, in thousandths; `None` if nothing was measured.
-    pub fn per_mille(self) -> Option<u64> {
-        (self.checking * 1000).checked_div(self.total)
+    pub fn checking_per_mille(self) -> Option<u64> {
+        (self.checking_nanos * 1000).checked_div(self.total_nanos)
     }
 }
 
 /// Sums up the time spent in checks.
 #[derive(Debug)]
 pub(super) struct Meter {
-    clock: Nanos,
+    clock: NanoClock,
     checks: u64,
-    checking: u64,
+    checking_nanos: u64,
 }
 
 impl Meter {
-    fn new(clock: Nanos) -> Self {
-        Self { clock, checks: 0, checking: 0 }
+    fn new(clock: NanoClock) -> Self {
+        Self { clock, checks: 0, checking_nanos: 0 }
     }
 
     fn measure<T>(&mut self, check: impl FnOnce() -> T) -> T {
         let started_at = (self.clock)();
         let result = check();
         self.checks += 1;
-        self.checking += (self.clock)() - started_at;
+        self.checking_nanos += (self.clock)() - started_at;
         result
     }
 }
 
 impl World {
     /// Runs scenarios and measures where the time goes. Their outcomes are discarded.
-    pub fn measure(&mut self, scenarios: impl IntoIterator<Item = Scenario>, clock: Nanos) -> Split {
+    pub fn measure(&mut self, scenarios: impl IntoIterator<Item = Scenario>, clock: NanoClock) -> TimeBreakdown {
         let overhead = measurement_overhead(clock);
-        let mut split = Split::default();
+        let mut breakdown = TimeBreakdown::default();
         for scenario in scenarios {
             self.meter = Some(Meter::new(clock));
             let started_at = clock();
-            run_caught(&mut |scenario| self.run(scenario), &scenario);
-            let total = clock() - started_at;
-            let Some(Meter { checks, checking, .. }) = self.meter.take() else { continue };
+            run_catching_panics(&mut |scenario| self.run(scenario), &scenario);
+            let total_nanos = clock() - started_at;
+            let Some(Meter { checks, checking_nanos, .. }) = self.meter.take() else { continue };
             // Each check reads the clock twice. One reading adds to the check's own time, and both add to the total.
-            split.total += total.saturating_sub(checks * overhead.total);
-            split.checking += checking.saturating_sub(checks * overhead.checking);
+            breakdown.total_nanos += total_nanos.saturating_sub(checks * overhead.total_nanos);
+            breakdown.checking_nanos += checking_nanos.saturating_sub(checks * overhead.checking_nanos);
         }
-        split
+        breakdown
     }
 
     /// Runs a check of the ghost, and measures its time if there is a meter.
@@ -86,12 +86,12 @@ impl World {
 }
 
 /// The cost of an empty check, and the part of it that counts as checking.
-fn measurement_overhead(clock: Nanos) -> Split {
+fn measurement_overhead(clock: NanoClock) -> TimeBreakdown {
     const CHECKS: u64 = 10_000;
     let mut meter = Meter::new(clock);
     let started_at = clock();
     (0..CHECKS).for_each(|_| meter.measure(|| ()));
-    Split { total: (clock() - started_at) / CHECKS, checking: meter.checking / CHECKS }
+    TimeBreakdown { total_nanos: (clock() - started_at) / CHECKS, checking_nanos: meter.checking_nanos / CHECKS }
 }
 
 #[cfg(test)]
@@ -112,11 +112,11 @@ mod tests {
     fn measurement_overhead_is_subtracted() {
         // One tick passes within each empty check and one between two checks; both are subtracted completely.
         let overhead = measurement_overhead(ticks);
-        assert_eq!(overhead, Split { total: 2, checking: 1 });
-        let split = World::default().measure([generate(Profile::Swarm, 1)], ticks);
-        assert_eq!((split.checking, split.per_mille()), (0, Some(0)));
-        assert!(split.total <= 2, "{split:?}");
-        assert_eq!(Split::default().per_mille(), None);
+        assert_eq!(overhead, TimeBreakdown { total_nanos: 2, checking_nanos: 1 });
+        let breakdown = World::default().measure([generate(Profile::Swarm, 1)], ticks);
+        assert_eq!((breakdown.checking_nanos, breakdown.checking_per_mille()), (0, Some(0)));
+        assert!(breakdown.total_nanos <= 2, "{breakdown:?}");
+        assert_eq!(TimeBreakdown::default().checking_per_mille(), None);
     }
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
             assert_eq!(measured.run(&scenario), outcome);
             let meter = measured.meter.take().expect("a run keeps its meter");
             assert!(meter.checks > outcome.events / 4, "{} checks for {} events", meter.checks, outcome.events);
-            assert_eq!(meter.checking, meter.checks, "checks are never nested");
+            assert_eq!(meter.checking_nanos, meter.checks, "checks are never nested");
         }
     }
 }

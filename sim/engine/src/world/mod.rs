@@ -7,7 +7,7 @@
 //! performed. The ghost, which checks the protocol's invariants, sees every output before it takes effect.
 //!
 //! A run has two phases. In the *safety phase* the scenario's plan runs and random faults are injected. In the
-//! *liveness phase* the *stable members* (`core` in the code) are healed permanently while the others keep their
+//! *liveness phase* the *stable members* are healed permanently while the others keep their
 //! faults. The stable members must repair themselves without client traffic ([`silence`]). Then all operations that
 //! clients have begun, and a few new ones, must finish within limits on simulated time and on the number of events
 //! ([`liveness`]).
@@ -81,7 +81,7 @@ mod watches;
 use crate::{
     choice::{Chooser, Stream, mix},
     ghost::Ghost,
-    guard::run_caught,
+    guard::run_catching_panics,
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
@@ -131,18 +131,18 @@ pub struct World {
     choose: Chooser,
     phase: Phase,
     /// Healed nodes, into which no more faults are injected.
-    healed: NodeSet,
+    healed_nodes: NodeSet,
     /// The highest index that a stable member had executed when the last client finished. All stable members must
     /// execute up to it.
-    goal: Option<Index>,
+    catch_up_index: Option<Index>,
     /// The state of the run when the current part of the liveness phase began.
     phase_start: Progress,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
-    settled: Option<Time>,
+    settles_at: Option<Time>,
     queue: EventQueue<Scheduled>,
     network: Network,
     /// Items held on clogged links, in order of arrival.
-    stuck: Vec<((u8, u8), Scheduled)>,
+    clogged_items: Vec<((u8, u8), Scheduled)>,
     plan: Plan,
     processes: Vec<Process>,
     clients: Vec<SimClient>,
@@ -218,9 +218,9 @@ impl World {
         let shared = Rc::new(RefCell::new(listener));
         let events = Rc::clone(&shared);
         self.listener = Some(Box::new(move |time, event| on_event(&mut events.borrow_mut(), time, event)));
-        let outcome = run_caught(&mut |scenario| self.run(scenario), scenario);
+        let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
         self.listener = None;
-        (Rc::into_inner(shared).expect("nobody else listens").into_inner(), outcome)
+        (Rc::into_inner(shared).expect("the listener has no other owner").into_inner(), outcome)
     }
 
     /// Runs a scenario from beginning to end. A panic in a node is reported as a violation.
@@ -237,8 +237,8 @@ impl World {
         .err();
         if let Some(payload) = panicked {
             let text = payload.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without words");
-            self.report_violation(Oracle::Health, format!("an assertion broke: {text}"));
+            let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
+            self.report_violation(Oracle::Health, format!("an assertion failed: {text}"));
         }
         self.finish()
     }
@@ -256,7 +256,7 @@ impl World {
 
     fn record_run(&mut self, scenario: &Scenario, recording: Recording) -> (Vec<Moment>, Outcome) {
         self.recording = Some(recording);
-        let outcome = run_caught(&mut |scenario| self.run(scenario), scenario);
+        let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
         self.recording = None;
         (std::mem::take(&mut self.moments), outcome)
     }
@@ -275,13 +275,13 @@ impl World {
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
-        self.healed = NodeSet::EMPTY;
-        self.goal = None;
+        self.healed_nodes = NodeSet::EMPTY;
+        self.catch_up_index = None;
         self.phase_start = Progress::default();
-        self.settled = None;
+        self.settles_at = None;
         self.queue.clear();
         self.network.reset(scenario);
-        self.stuck.clear();
+        self.clogged_items.clear();
         self.plan.reset(&scenario.plan, self.recording);
         self.clients.clear();
         self.connections.clear();
@@ -305,11 +305,11 @@ impl World {
         }
         self.outcome = Outcome {
             fired: vec![false; scenario.plan.len()],
-            used: vec![false; scenario.overrides.len()],
+            overrides_used: vec![false; scenario.overrides.len()],
             digest: mix(scenario.seed),
             ..Outcome::default()
         };
-        self.outcome.marks.settings(scenario);
+        self.outcome.marks.record_settings(scenario);
         let damages_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
         let encodes = damages_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
         self.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
@@ -363,7 +363,7 @@ impl World {
                 }
             }
             if self.outcome.events > self.events_max() {
-                self.report_violation(Oracle::Liveness, "a storm: too many events for so little time".to_string());
+                self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
             }
             if let Some(violation) = self.ghost.as_ref().and_then(Ghost::violation) {
                 self.outcome.violation = Some(violation.clone());
@@ -371,7 +371,7 @@ impl World {
             let phase = self.phase;
             match phase {
                 Phase::Silence(_) if self.is_repaired() => self.end_silence(),
-                Phase::Liveness(_) if self.is_done() => {
+                Phase::Liveness(_) if self.is_liveness_phase_done() => {
                     self.check_message_budget();
                     break;
                 }
@@ -410,7 +410,7 @@ impl World {
         if let Some(violation) = outcome.violation.as_ref().filter(|_| self.listener.is_some()) {
             self.trace(TraceEvent::Violated(violation.clone()));
         }
-        outcome.ended = self.now();
+        outcome.end_time = self.now();
         outcome.operations = self.records.len() as u64;
         outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
         if let Some(ghost) = &self.ghost {

@@ -24,7 +24,7 @@ use crate::{
 use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
 
 /// Number of counters that distinguish otherwise equal messages. A collision only correlates two decisions.
-const ATTEMPTS: usize = 1 << 12;
+const ATTEMPT_COUNTERS: usize = 1 << 12;
 
 /// The fields of a message from which random decisions are derived, and against which overrides are matched.
 #[derive(Clone, Copy, Debug)]
@@ -72,14 +72,14 @@ struct Block {
 #[derive(Clone, Copy, Default, Debug)]
 struct Link {
     /// The time of the latest in-order arrival.
-    last: Time,
+    last_arrival: Time,
     in_flight: u16,
     blocks: u16,
     clogs: u16,
     /// Additional delay because other links have priority.
-    behind: Span,
+    priority_delay: Span,
     /// Whether the link works without faults because the liveness phase has begun.
-    healed: bool,
+    is_healed: bool,
 }
 
 /// A message override, with a count of the messages that it has matched.
@@ -94,7 +94,7 @@ struct OverrideRule {
     index: Option<Index>,
     nth: Option<u32>,
     effect: Delivery,
-    seen: u32,
+    match_count: u32,
 }
 
 /// All links of a cluster. Endpoints are numbered: first members, then clients.
@@ -102,11 +102,11 @@ struct OverrideRule {
 pub struct Network {
     choose: Chooser,
     nodes: u8,
-    ends: u8,
-    members: Links,
-    clients: Links,
+    endpoint_count: u8,
+    member_settings: Links,
+    client_settings: Links,
     links: Vec<Link>,
-    slow: Vec<Span>,
+    slowdowns: Vec<Span>,
     order: Order,
     /// How many times priorities have been assigned.
     rankings: u64,
@@ -120,16 +120,16 @@ impl Default for Network {
         Self {
             choose: Chooser::new(0),
             nodes: 0,
-            ends: 0,
-            members: Links::default(),
-            clients: Links::default(),
+            endpoint_count: 0,
+            member_settings: Links::default(),
+            client_settings: Links::default(),
             links: Vec::new(),
-            slow: Vec::new(),
+            slowdowns: Vec::new(),
             order: Order::Independent,
             rankings: 0,
             blocks: Vec::new(),
             rules: Vec::new(),
-            attempts: vec![0; ATTEMPTS],
+            attempts: vec![0; ATTEMPT_COUNTERS],
         }
     }
 }
@@ -139,15 +139,15 @@ impl Network {
     pub fn reset(&mut self, scenario: &Scenario) {
         self.choose = Chooser::new(scenario.seed);
         self.nodes = scenario.cluster.nodes;
-        self.ends = scenario.cluster.nodes + scenario.cluster.clients;
-        self.members = scenario.network.clone();
-        self.clients = scenario.client_network.clone();
+        self.endpoint_count = scenario.cluster.nodes + scenario.cluster.clients;
+        self.member_settings = scenario.network.clone();
+        self.client_settings = scenario.client_network.clone();
         self.links.clear();
-        self.links.resize(usize::from(self.ends) * usize::from(self.ends), Link::default());
-        self.slow.clear();
-        self.slow.resize(usize::from(self.nodes), Span::ZERO);
+        self.links.resize(usize::from(self.endpoint_count) * usize::from(self.endpoint_count), Link::default());
+        self.slowdowns.clear();
+        self.slowdowns.resize(usize::from(self.nodes), Span::ZERO);
         (self.order, self.rankings) = (scenario.order, 0);
-        self.rank();
+        self.assign_priorities();
         self.blocks.clear();
         self.attempts.fill(0);
         self.rules.clear();
@@ -155,21 +155,21 @@ impl Network {
             if let Override::Message { from, to, kind, view, index, nth, effect } = directive {
                 self.rules.push(OverrideRule {
                     position,
-                    from: from.map(|end| self.number(end)),
-                    to: to.map(|end| self.number(end)),
+                    from: from.map(|end| self.endpoint_number(end)),
+                    to: to.map(|end| self.endpoint_number(end)),
                     kind: *kind,
                     view: *view,
                     index: index.map(Index),
                     nth: *nth,
                     effect: *effect,
-                    seen: 0,
+                    match_count: 0,
                 });
             }
         }
     }
 
     /// The number of an endpoint.
-    pub fn number(&self, end: Endpoint) -> u8 {
+    pub fn endpoint_number(&self, end: Endpoint) -> u8 {
         match end {
             Endpoint::Node(node) => node.0,
             Endpoint::Client(client) => self.nodes + client,
@@ -188,7 +188,7 @@ impl Network {
         let position = self.position(from, to);
         let effect = self.override_effect(from, to, key.subject, used);
         let link = self.links[position];
-        if link.blocks > 0 && !link.healed {
+        if link.blocks > 0 && !link.is_healed {
             counters.count(Counter::MessagesCutOff);
             return Arrivals::default();
         }
@@ -224,29 +224,29 @@ impl Network {
     /// Whether messages from `from` to `to` are currently lost.
     pub fn is_blocked(&self, from: u8, to: u8) -> bool {
         let link = &self.links[self.position(from, to)];
-        link.blocks > 0 && !link.healed
+        link.blocks > 0 && !link.is_healed
     }
 
     /// Whether messages from `from` to `to` currently have to wait.
     pub fn is_clogged(&self, from: u8, to: u8) -> bool {
         let link = &self.links[self.position(from, to)];
-        link.clogs > 0 && !link.healed
+        link.clogs > 0 && !link.is_healed
     }
 
     /// Assigns new priorities to the links between members, if the scenario uses priorities.
-    pub fn rank(&mut self) {
+    pub fn assign_priorities(&mut self) {
         self.rankings += 1;
         for from in 0..self.nodes {
             for to in 0..self.nodes {
                 let position = self.position(from, to);
-                self.links[position].behind = match self.order {
+                self.links[position].priority_delay = match self.order {
                     Order::Independent => Span::ZERO,
                     Order::SlowLink { from: sender, to: receiver, by } if (sender.0, receiver.0) == (from, to) => by,
                     Order::SlowLink { .. } => Span::ZERO,
                     Order::Priorities { by, step } => {
                         let to = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
                         let rng_key = [u64::from(from), to, self.rankings];
-                        step.times(self.choose.between(0, RANKS - 1, Stream::Rank, &rng_key))
+                        step.times(self.choose.between(0, RANKS - 1, Stream::Priority, &rng_key))
                     }
                 };
             }
@@ -254,9 +254,9 @@ impl Network {
     }
 
     /// The links that currently have an additional delay, with that delay.
-    pub fn ranked(&self) -> impl Iterator<Item = ((u8, u8), Span)> {
-        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.behind > Span::ZERO);
-        delayed.map(|(position, link)| (self.link(position as u16), link.behind))
+    pub fn priority_delays(&self) -> impl Iterator<Item = ((u8, u8), Span)> {
+        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.priority_delay > Span::ZERO);
+        delayed.map(|(position, link)| (self.link(position as u16), link.priority_delay))
     }
 
     /// Begins to block links, given as pairs of sender and receiver. A block that `clogs` delays messages instead of
@@ -281,7 +281,7 @@ impl Network {
         true
     }
 
-    pub fn is_clogged_somewhere(&self) -> bool {
+    pub fn has_clogged_link(&self) -> bool {
         self.blocks.iter().any(|block| block.clogs)
     }
 
@@ -297,7 +297,7 @@ impl Network {
     }
 
     fn link(&self, position: u16) -> (u8, u8) {
-        ((position / u16::from(self.ends)) as u8, (position % u16::from(self.ends)) as u8)
+        ((position / u16::from(self.endpoint_count)) as u8, (position % u16::from(self.endpoint_count)) as u8)
     }
 
     /// Ends one block, if it has not ended yet.
@@ -314,7 +314,7 @@ impl Network {
 
     /// Delays every message from and to a node by this much.
     pub fn slow_down(&mut self, node: NodeId, by: Span) {
-        self.slow[usize::from(node.0)] = by;
+        self.slowdowns[usize::from(node.0)] = by;
     }
 
     /// Permanently heals the links among `nodes` and the links of all clients. Overrides and queue limits are dropped
@@ -322,26 +322,26 @@ impl Network {
     /// kept a short queue full, everything else would be lost while the leader kept its leadership. No protocol can
     /// make progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
-        for from in 0..self.ends {
-            for to in 0..self.ends {
+        for from in 0..self.endpoint_count {
+            for to in 0..self.endpoint_count {
                 let client = from >= self.nodes || to >= self.nodes;
                 let position = self.position(from, to);
-                self.links[position].healed = client || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
+                self.links[position].is_healed = client || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
             }
         }
         for node in nodes.iter() {
-            self.slow[usize::from(node.0)] = Span::ZERO;
+            self.slowdowns[usize::from(node.0)] = Span::ZERO;
         }
         self.rules.clear();
-        (self.members.queue, self.clients.queue) = (QUEUE_MAX, QUEUE_MAX);
+        (self.member_settings.queue, self.client_settings.queue) = (QUEUE_MAX, QUEUE_MAX);
     }
 
     fn position(&self, from: u8, to: u8) -> usize {
-        usize::from(from) * usize::from(self.ends) + usize::from(to)
+        usize::from(from) * usize::from(self.endpoint_count) + usize::from(to)
     }
 
     fn settings(&self, from: u8, to: u8) -> &Links {
-        if from < self.nodes && to < self.nodes { &self.members } else { &self.clients }
+        if from < self.nodes && to < self.nodes { &self.member_settings } else { &self.client_settings }
     }
 
     /// The effect of the first override that matches the message, if any.
@@ -354,8 +354,8 @@ impl Network {
                 && (rule.view.is_none() || rule.view == subject.view)
                 && (rule.index.is_none() || rule.index == subject.index);
             if matches {
-                rule.seen += 1;
-                if effect.is_none() && rule.nth.is_none_or(|nth| nth == rule.seen) {
+                rule.match_count += 1;
+                if effect.is_none() && rule.nth.is_none_or(|nth| nth == rule.match_count) {
                     used[rule.position] = true;
                     effect = Some(rule.effect);
                 }
@@ -369,7 +369,7 @@ impl Network {
         let view = key.subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
         let index = key.subject.index.map_or(0, |index| index.0);
         let hash = self.choose.u64(Stream::Order, &[link as u64, key.subject.kind as u64, view, index, key.number]);
-        let attempt = &mut self.attempts[hash as usize % ATTEMPTS];
+        let attempt = &mut self.attempts[hash as usize % ATTEMPT_COUNTERS];
         *attempt = attempt.wrapping_add(1);
         hash.wrapping_add(u64::from(*attempt))
     }
@@ -384,9 +384,9 @@ impl Network {
     ) -> Arrivals {
         let (position, choose) = (self.position(from, to), self.choose);
         let link = self.links[position];
-        let slow = if link.healed { Span::ZERO } else { self.extra_delay(from) + self.extra_delay(to) };
+        let slowdown = if link.is_healed { Span::ZERO } else { self.extra_delay(from) + self.extra_delay(to) };
         let settings = self.settings(from, to).clone();
-        let is_healed = link.healed;
+        let is_healed = link.is_healed;
         let chance = |chance: u32, stream| !is_healed && choose.chance(chance, stream, &[key]);
         let mut arrivals = Arrivals::default();
         let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(settings.drop, Stream::Drop);
@@ -394,9 +394,9 @@ impl Network {
             counters.count(Counter::MessagesDropped);
             return arrivals;
         }
-        let priority_delay = if is_healed { Span::ZERO } else { link.behind };
-        counters.add(Counter::MessagesOutranked, u64::from(priority_delay > Span::ZERO));
-        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slow + priority_delay;
+        let priority_delay = if is_healed { Span::ZERO } else { link.priority_delay };
+        counters.add(Counter::MessagesDeprioritized, u64::from(priority_delay > Span::ZERO));
+        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slowdown + priority_delay;
         let is_stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
         let mut first = match effect {
@@ -418,14 +418,14 @@ impl Network {
         }
         arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
         if is_stream {
-            first = link.last.max(first + late.unwrap_or(Span::ZERO));
+            first = link.last_arrival.max(first + late.unwrap_or(Span::ZERO));
             arrivals.times[0] = Some(first);
-            self.links[position].last = first;
+            self.links[position].last_arrival = first;
             return arrivals;
         }
         if in_order {
-            first = link.last.max(first);
-            self.links[position].last = first;
+            first = link.last_arrival.max(first);
+            self.links[position].last_arrival = first;
         }
         arrivals.times[0] = Some(first);
         if arrivals.damage.is_some() {
@@ -436,14 +436,14 @@ impl Network {
             arrivals.times[1] = Some(now + after);
         } else if chance(settings.duplicate, Stream::Duplicate) {
             counters.count(Counter::MessagesDuplicated);
-            arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slow);
+            arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slowdown);
         }
         arrivals.times[2] = late.map(|late| now + late);
         arrivals
     }
 
     fn extra_delay(&self, end: u8) -> Span {
-        self.slow.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
+        self.slowdowns.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
     }
 }
 

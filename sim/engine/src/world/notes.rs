@@ -23,8 +23,8 @@ impl World {
             self.outcome.counters.count(Counter::ChosenOutOfOrder);
         }
         if let Note::Opened { unknown, loss, .. } = note {
-            self.outcome.counters.add(Counter::RottenFound, *unknown);
-            self.outcome.counters.add(Counter::LossesFound, u64::from(*loss));
+            self.outcome.counters.add(Counter::CorruptEntriesFound, *unknown);
+            self.outcome.counters.add(Counter::IncompleteLogsFound, u64::from(*loss));
             return;
         }
         match note {
@@ -36,7 +36,7 @@ impl World {
             }
             Note::SteppedDown { why: StepDown::Transferred, .. } => self.outcome.counters.count(Counter::Transfers),
             Note::Committed { how: Learned::Implied, .. } => self.outcome.counters.count(Counter::ImplicitCommits),
-            Note::Suggested { heeded: true } => self.outcome.counters.count(Counter::HintsHeeded),
+            Note::Suggested { heeded: true } => self.outcome.counters.count(Counter::HintsFollowed),
             Note::QuorumReadConfirmed { high, commit_index } if high > commit_index => {
                 self.outcome.counters.count(Counter::QuorumReadsWaited);
             }
@@ -62,10 +62,10 @@ fn counter_of(note: &Note) -> Option<Counter> {
             return None;
         }
         Note::Shed => Counter::Shed,
-        Note::Whole => Counter::LossesRepaired,
-        Note::DiskFull { .. } => Counter::FilesWithoutRoom,
+        Note::Whole => Counter::IncompleteLogsRepaired,
+        Note::DiskFull { .. } => Counter::DiskFullErrors,
         Note::RefusedLink { .. } => Counter::LinksRefused,
-        Note::Ignored(Ignored::Leased) => Counter::LeasesHeeded,
+        Note::Ignored(Ignored::Leased) => Counter::PromisesRefusedByLease,
         Note::Ignored(_) => Counter::Ignored,
         Note::PreVoteStarted { .. } => Counter::PreVotes,
         Note::Candidate { .. } => Counter::Candidacies,
@@ -80,16 +80,16 @@ fn counter_of(note: &Note) -> Option<Counter> {
         Note::Executed { .. } => Counter::Executed,
         Note::Repeated { .. } => Counter::Repeated,
         Note::Expired { .. } => Counter::SessionsExpired,
-        Note::ReadNoted { .. } => Counter::ReadsNoted,
+        Note::ReadQueued { .. } => Counter::LeaderReads,
         Note::QuorumReadConfirmed { .. } => Counter::QuorumReads,
         Note::LeaseRead { .. } => Counter::LeaseReads,
         Note::ReadIndexAnswered { .. } => Counter::ReadIndexes,
-        Note::LeaseLapsed { .. } => Counter::LeasesLapsed,
-        Note::Repaired { .. } => Counter::RottenRepaired,
+        Note::LeaseExpired { .. } => Counter::ReadsAfterLeaseExpiry,
+        Note::Repaired { .. } => Counter::EntriesRepaired,
         Note::Fetching { .. } => Counter::Fetches,
         Note::Retransmitted { .. } => Counter::Retransmissions,
-        Note::ForwardTaken { .. } => Counter::Forwards,
-        Note::ForwardPlaced { .. } => Counter::ForwardsPlaced,
+        Note::ForwardQueued { .. } => Counter::Forwards,
+        Note::ForwardProposed { .. } => Counter::ForwardIndexesReported,
         Note::Widened { .. } => Counter::ThriftyWidened,
         Note::Reassigned { .. } => Counter::DelegatesReplaced,
         Note::SnapshotTaken { .. } => Counter::SnapshotsTaken,
@@ -99,6 +99,6 @@ fn counter_of(note: &Note) -> Option<Counter> {
         Note::Receiving { .. } => Counter::SnapshotsResumed,
         Note::Installed { .. } => Counter::Installs,
         Note::Entered { .. } => Counter::EpochsEntered,
-        Note::TransferGivenUp { .. } => Counter::SnapshotsGivenUp,
+        Note::TransferAborted { .. } => Counter::SnapshotTransfersAbandoned,
     })
 }

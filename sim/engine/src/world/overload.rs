@@ -30,7 +30,7 @@ use iosdb_core::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
-const SAMPLES: u64 = 4;
+const SAMPLES_PER_TIMEOUT: u64 = 4;
 /// The number of election timeouts that a leader may take to estimate the rate of the bottleneck.
 const RAMP_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
@@ -45,7 +45,7 @@ const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
 /// Only frames and requests of at least this many bytes count. Smaller ones may be resent any number of times.
-const LARGE: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
+const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
 
@@ -56,32 +56,32 @@ pub(super) struct Overload {
     applies: bool,
     next_sample: Time,
     /// Whether a load has begun, and whether a member has stopped since.
-    is_loaded: bool,
+    has_load_begun: bool,
     has_crashed: bool,
     /// The most recent view whose leader opened its window, and when it did so.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
-    changed: Option<Time>,
+    capacity_changed_at: Option<Time>,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
     load: (Time, u64, u64),
     /// Total bytes of the writes from `load` lines: writes that have begun, writes that have ended, and writes that a
     /// leader executed while their client still waited.
-    begun: u64,
-    ended: u64,
-    done: u64,
+    offered_bytes: u64,
+    ended_bytes: u64,
+    goodput_bytes: u64,
     measurement: Option<Measurement>,
     backlog: Backlog,
     /// The start time of the pending probe, if there is one.
-    probe: Option<Time>,
+    probe_started_at: Option<Time>,
     /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
-    distinct: u64,
-    /// The digests of the proposed batches. `logged` has their large requests, each paired with the view that put it
-    /// into a batch.
+    distinct_bytes: u64,
+    /// The digests of the proposed batches.
     batches: BTreeSet<Digest>,
-    logged: BTreeSet<(View, (SessionId, Sequence))>,
+    /// The large requests of those batches, each paired with the view that put it into a batch.
+    logged_requests: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
     link_bytes: BTreeMap<(NodeId, NodeId), u64>,
     /// Bytes of large requests that clients have sent.
@@ -93,15 +93,15 @@ pub(super) struct Overload {
 struct Measurement {
     /// The start time of the measurement.
     from: Time,
-    /// `Overload::done` at that time.
-    done: u64,
+    /// `Overload::goodput_bytes` at that time.
+    goodput_bytes: u64,
     /// The bytes that the bottleneck could have moved since `from`.
     capacity: u64,
     /// Bytes of snapshots that each disk has moved since `from`.
     snapshots: BTreeMap<NodeId, u64>,
     /// The fewest bytes in the leader's queue in the second half of the measurement. Taking the minimum ignores short
     /// bursts.
-    standing_queue: u64,
+    min_queued_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -109,9 +109,9 @@ enum Backlog {
     #[default]
     None,
     /// A load or a fault continues, or has just ended.
-    Grows,
+    Growing,
     /// The backlog drains, and service must be back to normal by `until`.
-    Drains { since: Time, until: Time, bytes: u64 },
+    Draining { since: Time, until: Time, bytes: u64 },
 }
 
 impl Overload {
@@ -123,7 +123,7 @@ impl Overload {
         };
         let actions = || scenario.plan.iter().map(|line| &line.action);
         let is_allowed = |action: &Action| {
-            matches!(action, Action::Load(_) | Action::Narrow(_) | Action::Crash(_) | Action::CrashAll(_))
+            matches!(action, Action::Load(_) | Action::Throttle(_) | Action::Crash(_) | Action::CrashAll(_))
                 || matches!(action, Action::Members(_) | Action::Disconnect(_) | Action::Client { .. })
         };
         let applies = actions().any(|action| matches!(action, Action::Load(_)))
@@ -132,7 +132,7 @@ impl Overload {
             && is_reliable(&scenario.client_network)
             && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
             && scenario.overrides.is_empty()
-            && !scenario.disk.beyond
+            && !scenario.disk.has_unlimited_damage
             && has_generous_limits(scenario);
         Self { applies, ..Self::default() }
     }
@@ -151,7 +151,7 @@ impl Overload {
                 && self.requests.insert((session, sequence))
             {
                 // A small request takes several times its size in a batch or in a snapshot.
-                self.distinct += (payload.len() as u64).max(256);
+                self.distinct_bytes += (payload.len() as u64).max(256);
             }
         }
     }
@@ -161,12 +161,12 @@ impl Overload {
         let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
         let mut large = batch.commands().filter_map(|command| match command {
-            Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE => {
+            Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE_BYTES => {
                 Some((session, sequence))
             }
             _ => None,
         });
-        large.find(|request| !self.logged.insert((view, *request)))
+        large.find(|request| !self.logged_requests.insert((view, *request)))
     }
 }
 
@@ -196,14 +196,14 @@ impl World {
         let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
         let end = self.overload.load.0.max(self.now() + over);
         self.overload.load = (end, rate.unwrap_or(0) as u64, value.into());
-        self.overload.begun += u64::from(writes) * u64::from(value);
-        (self.overload.is_loaded, self.overload.backlog) = (true, Backlog::Grows);
+        self.overload.offered_bytes += u64::from(writes) * u64::from(value);
+        (self.overload.has_load_begun, self.overload.backlog) = (true, Backlog::Growing);
     }
 
     /// Records that the capacity of a resource has changed.
     pub(super) fn observe_capacity_change(&mut self) {
-        (self.overload.measurement, self.overload.backlog) = (None, Backlog::Grows);
-        self.overload.changed = Some(self.now());
+        (self.overload.measurement, self.overload.backlog) = (None, Backlog::Growing);
+        self.overload.capacity_changed_at = Some(self.now());
     }
 
     /// Records that a member has stopped, or has stepped down because of a fault.
@@ -213,17 +213,17 @@ impl World {
     }
 
     /// Records the end of a probe, or of an operation from a `load` line.
-    pub(super) fn observe_completion(&mut self, position: usize, done: bool) {
+    pub(super) fn observe_completion(&mut self, position: usize, succeeded: bool) {
         let OperationRecord { origin, request, .. } = &self.records[position];
         if *origin == Origin::Load {
-            self.overload.ended += request.len() as u64;
+            self.overload.ended_bytes += request.len() as u64;
         } else if *origin == Origin::Probe
-            && let Some(began) = self.overload.probe.take()
-            && let Backlog::Drains { since, .. } = self.overload.backlog
-            && done
+            && let Some(began) = self.overload.probe_started_at.take()
+            && let Backlog::Draining { since, .. } = self.overload.backlog
+            && succeeded
             && began >= since
             && self.now().since(began) <= self.timeouts(1)
-            && self.overload.ended >= self.overload.begun
+            && self.overload.ended_bytes >= self.overload.offered_bytes
         {
             self.outcome.checks.count(Oracle::Resumption);
             self.overload.backlog = Backlog::None;
@@ -234,8 +234,8 @@ impl World {
 
     /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
     fn is_load_the_only_disturbance(&self) -> bool {
-        let Overload { is_loaded, has_crashed, leader_view, .. } = &self.overload;
-        self.checks_overload() && *is_loaded && !has_crashed && leader_view.is_some()
+        let Overload { has_load_begun, has_crashed, leader_view, .. } = &self.overload;
+        self.checks_overload() && *has_load_begun && !has_crashed && leader_view.is_some()
     }
 
     #[inline]
@@ -247,7 +247,7 @@ impl World {
             Note::Executed { session, sequence, .. } if self.processes[usize::from(id.0)].leading.is_some() => {
                 let mut awaited = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
                 let write = awaited.find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
-                return self.overload.done += write.map_or(0, |write| write.request.len() as u64);
+                return self.overload.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
             }
             // A new leader has to estimate the rate again, so the measurement restarts.
             Note::WindowOpened { view, .. } => {
@@ -278,16 +278,17 @@ impl World {
     /// Whether a member's disk is throttled, or still has work left from an earlier throttle: queued operations, or an
     /// unfinished snapshot.
     fn is_disk_behind(&self, id: NodeId) -> bool {
-        let Overload { changed, snapshots, .. } = &self.overload;
+        let Overload { capacity_changed_at, snapshots, .. } = &self.overload;
         let has_leftover_work =
             |at| self.now() < at + self.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
-        self.processes[usize::from(id.0)].impairment.throughput > 0 || changed.is_some_and(has_leftover_work)
+        self.processes[usize::from(id.0)].impairment.throughput > 0
+            || capacity_changed_at.is_some_and(has_leftover_work)
     }
 
     /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
     pub(super) fn check_stability(&mut self, what: impl FnOnce() -> String) {
         if self.is_load_the_only_disturbance() {
-            self.report_violation(Oracle::Stability, format!("load alone costs the cluster {}", what()));
+            self.report_violation(Oracle::Stability, format!("under load alone, the cluster loses {}", what()));
         }
     }
 
@@ -310,15 +311,16 @@ impl World {
             _ => {}
         }
         let bytes = message_bytes(message);
-        if bytes < LARGE {
+        if bytes < LARGE_BYTES {
             return;
         }
         self.outcome.checks.count(Oracle::Amplification);
         let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
-        let (link_bytes, distinct) = (*link_bytes, self.overload.distinct);
-        if link_bytes > COPIES_MAX * (distinct + 4 * LARGE) {
-            let text = format!("{from} has sent {to} {link_bytes} bytes for {distinct} bytes of distinct requests");
+        let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes);
+        if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
+            let text =
+                format!("{from} has sent {to} {link_bytes} bytes for {distinct_bytes} bytes of distinct requests");
             self.report_violation(Oracle::Amplification, text);
         }
     }
@@ -326,14 +328,15 @@ impl World {
     /// Checks the bytes that clients send, given the size of a new request. A client may try each member, and try each
     /// again after a refusal.
     pub(super) fn check_request(&mut self, bytes: u64) {
-        if self.checks_overload() && bytes >= LARGE {
+        if self.checks_overload() && bytes >= LARGE_BYTES {
             self.overload.client_bytes += bytes;
-            let Overload { client_bytes, begun, has_crashed, .. } = self.overload;
+            let Overload { client_bytes, offered_bytes, has_crashed, .. } = self.overload;
             if !has_crashed
-                && u64::from(self.scenario.workload.value) < LARGE / 8
-                && client_bytes > 2 * COPIES_MAX * begun
+                && u64::from(self.scenario.workload.value) < LARGE_BYTES / 8
+                && client_bytes > 2 * COPIES_MAX * offered_bytes
             {
-                let text = format!("clients have sent {client_bytes} bytes for {begun} bytes of distinct requests");
+                let text =
+                    format!("clients have sent {client_bytes} bytes for {offered_bytes} bytes of distinct requests");
                 self.report_violation(Oracle::Amplification, text);
             }
         }
@@ -343,19 +346,19 @@ impl World {
 
     /// Counts a frame that does not fit into the send buffer of a link. Between members, this violates the `memory`
     /// oracle.
-    pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
+    pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), queued_bytes: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
         if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
-            let text = format!("n{from} holds {held} bytes for n{to}; its send buffer takes {budget}");
+            let text = format!("n{from} buffers {queued_bytes} bytes for n{to}; the limit is {budget}");
             self.report_violation(Oracle::Memory, text);
         }
     }
 
-    fn check_queue(&mut self, leader: NodeId, held: u64, rate: u64) {
+    fn check_queue(&mut self, leader: NodeId, queued_bytes: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
         let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate) + self.overload.load.2;
-        if held > budget {
-            let text = format!("{leader} queues {held} bytes under steady overload; its budget is {budget}");
+        if queued_bytes > budget {
+            let text = format!("{leader} queues {queued_bytes} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
         }
     }
@@ -365,8 +368,8 @@ impl World {
     /// Samples the cluster if a sample is due.
     #[inline]
     pub(super) fn check_overload(&mut self) {
-        if self.overload.is_loaded && self.now() >= self.overload.next_sample && self.checks_overload() {
-            let interval = Span(self.timeouts(1).0 / SAMPLES);
+        if self.overload.has_load_begun && self.now() >= self.overload.next_sample && self.checks_overload() {
+            let interval = Span(self.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
             self.overload.next_sample = self.overload.next_sample.max(self.now() - interval) + interval;
             self.outcome.checks.count(Oracle::Stability);
             self.check_goodput(interval);
@@ -392,7 +395,7 @@ impl World {
     }
 
     fn check_goodput(&mut self, interval: Span) {
-        let (now, (end, offered, value), done) = (self.now(), self.overload.load, self.overload.done);
+        let (now, (end, offered, value), goodput_bytes) = (self.now(), self.overload.load, self.overload.goodput_bytes);
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
         let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(leader)));
         let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=offered).contains(rate)) else {
@@ -400,7 +403,13 @@ impl World {
         };
         let (ramp, measured, disk) =
             (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
-        let new = |from| Measurement { from, done, capacity: 0, snapshots: BTreeMap::new(), standing_queue: u64::MAX };
+        let new = |from| Measurement {
+            from,
+            goodput_bytes,
+            capacity: 0,
+            snapshots: BTreeMap::new(),
+            min_queued_bytes: u64::MAX,
+        };
         let measurement = self.overload.measurement.get_or_insert_with(|| new(now + ramp));
         if now <= measurement.from {
             return *measurement = new(measurement.from);
@@ -409,8 +418,8 @@ impl World {
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
         measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if now >= measurement.from + Span(measured.0 / 2) {
-            measurement.standing_queue =
-                measurement.standing_queue.min(node.map_or(0, |node| node.queued_bytes() as u64));
+            measurement.min_queued_bytes =
+                measurement.min_queued_bytes.min(node.map_or(0, |node| node.queued_bytes() as u64));
         }
         if now < measurement.from + measured {
             return;
@@ -418,18 +427,20 @@ impl World {
         // Snapshots use part of a disk's throughput.
         let snapshots = measurement.snapshots.values().max().copied().unwrap_or(0);
         let disk_capacity = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
-        let (capacity, moved, standing_queue) =
-            (measurement.capacity.min(disk_capacity), done - measurement.done, measurement.standing_queue);
+        let (capacity, executed_bytes, min_queued_bytes) = (
+            measurement.capacity.min(disk_capacity),
+            goodput_bytes - measurement.goodput_bytes,
+            measurement.min_queued_bytes,
+        );
         *measurement = new(now);
         self.outcome.checks.count(Oracle::Goodput);
-        if 2 * (moved + value) < capacity {
-            let text = format!(
-                "writes of {moved} bytes were executed in {measured} of overload; there was room for {capacity}"
-            );
+        if 2 * (executed_bytes + value) < capacity {
+            let text =
+                format!("goodput was {executed_bytes} bytes in {measured} of overload; the capacity was {capacity}");
             return self.report_violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links, so its measured rate may exceed the bottleneck.
-        self.check_queue(leader, standing_queue, rate.max(moved * 1_000_000_000 / measured.0));
+        self.check_queue(leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured.0));
     }
 
     fn check_resumption(&mut self) {
@@ -439,22 +450,22 @@ impl World {
         let quorums = self.latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.overload.backlog {
-            Backlog::Grows if now >= self.overload.load.0 && !is_throttled && can_serve => {
+            Backlog::Growing if now >= self.overload.load.0 && !is_throttled && can_serve => {
                 let (bytes, drain_time) = self.backlog();
                 let until = now + self.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
-                self.overload.backlog = Backlog::Drains { since: now, until, bytes };
+                self.overload.backlog = Backlog::Draining { since: now, until, bytes };
             }
-            Backlog::Drains { since, until, bytes } if now > until => {
+            Backlog::Draining { since, until, bytes } if now > until => {
                 let waited = now.since(since);
-                let text = format!("service is not normal {waited} after a backlog of {bytes} bytes stopped growing");
+                let text = format!("service has not resumed {waited} after a backlog of {bytes} bytes stopped growing");
                 self.report_violation(Oracle::Resumption, text);
             }
-            Backlog::Drains { .. } if self.overload.probe.is_none() => {
-                self.overload.probe = Some(now);
+            Backlog::Draining { .. } if self.overload.probe_started_at.is_none() => {
+                self.overload.probe_started_at = Some(now);
                 let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
                 self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
             }
-            Backlog::None | Backlog::Grows | Backlog::Drains { .. } => {}
+            Backlog::None | Backlog::Growing | Backlog::Draining { .. } => {}
         }
     }
 
@@ -463,14 +474,15 @@ impl World {
     /// snapshot.
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
-        let Overload { begun, ended, done, has_crashed, .. } = self.overload;
-        let (waiting, catch_up) = (begun.saturating_sub(ended), if has_crashed { done } else { 0 });
+        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_crashed, .. } = self.overload;
+        let (waiting, catch_up) =
+            (offered_bytes.saturating_sub(ended_bytes), if has_crashed { goodput_bytes } else { 0 });
         (waiting + catch_up, time_for(waiting, rate).min(deadline) + time_for(catch_up, rate))
     }
 
     /// Whether bytes might be queued somewhere, so that the bounds of the availability oracle do not hold.
     pub(super) fn has_backlog(&self) -> bool {
-        self.rate_without_faults() > 0 && self.overload.is_loaded && self.overload.backlog != Backlog::None
+        self.rate_without_faults() > 0 && self.overload.has_load_begun && self.overload.backlog != Backlog::None
     }
 
     /// The lowest rate limit that the scenario sets for members, ignoring faults; in bytes per second.

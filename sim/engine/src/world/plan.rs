@@ -24,7 +24,7 @@ pub struct ProtocolEvent {
 struct WaitingLine {
     line: usize,
     trigger: Trigger,
-    seen: u32,
+    match_count: u32,
 }
 
 /// The lines that have not acted yet.
@@ -32,12 +32,12 @@ struct WaitingLine {
 pub struct Plan {
     waiting: Vec<WaitingLine>,
     /// Lines that wait for the end of an operation: client, operation number, line.
-    after: Vec<(u8, u32, usize)>,
+    after_operations: Vec<(u8, u32, usize)>,
     /// Two bit sets of the event kinds that lines wait for. The first is for lines that act after the event, the second
     /// for lines that act before it.
-    wanted: [u128; 2],
+    wanted_kinds: [u128; 2],
     /// A bit set of the event kinds to record even if no line waits for them.
-    seen: u128,
+    recorded_kinds: u128,
 }
 
 /// Which protocol events of a run are recorded.
@@ -61,16 +61,16 @@ impl Recording {
 impl Plan {
     /// Loads a scenario's lines. With a `recording`, the matching events are wanted even if no line waits for them.
     pub fn reset(&mut self, lines: &[Line], recording: Option<Recording>) {
-        self.seen = recording.map_or(0, Recording::bits);
+        self.recorded_kinds = recording.map_or(0, Recording::bits);
         self.waiting.clear();
-        self.after.clear();
+        self.after_operations.clear();
         for (position, line) in lines.iter().enumerate() {
             match &line.condition {
                 Condition::At(_) => {}
                 Condition::Event(trigger) => {
-                    self.waiting.push(WaitingLine { line: position, trigger: trigger.clone(), seen: 0 });
+                    self.waiting.push(WaitingLine { line: position, trigger: trigger.clone(), match_count: 0 });
                 }
-                Condition::After { client, operation } => self.after.push((*client, *operation, position)),
+                Condition::After { client, operation } => self.after_operations.push((*client, *operation, position)),
             }
         }
         self.update_wanted();
@@ -84,14 +84,13 @@ impl Plan {
     /// Whether any line waits for this kind of event. `before` selects the lines that act before the event, rather than
     /// after it.
     pub fn wants(&self, event: EventKind, before: bool) -> bool {
-        let wanted = self.wanted[usize::from(before)];
-        wanted != 0 && wanted & bit(event) != 0
+        let wanted_kinds = self.wanted_kinds[usize::from(before)];
+        wanted_kinds != 0 && wanted_kinds & bit(event) != 0
     }
 
     /// The lines that this event triggers, in plan order. `before` selects the lines that act before the event takes
-    /// effect. Each event must be passed once for each value of `before`. `leads` says whether the event's node is the
-    /// leader.
-    pub fn trigger(&mut self, event: &ProtocolEvent, leads: bool, before: bool) -> Vec<(usize, Trigger)> {
+    /// effect. Each event must be passed once for each value of `before`. `is_leader` describes the event's node.
+    pub fn trigger(&mut self, event: &ProtocolEvent, is_leader: bool, before: bool) -> Vec<(usize, Trigger)> {
         let mut lines = Vec::new();
         // This is called for each event of a recorded run, and usually no line is waiting.
         if self.waiting.is_empty() {
@@ -99,11 +98,11 @@ impl Plan {
         }
         self.waiting.retain_mut(|waiting| {
             let trigger = &waiting.trigger;
-            if trigger.before != before || !matches(trigger, event, leads) {
+            if trigger.before != before || !matches(trigger, event, is_leader) {
                 return true;
             }
-            waiting.seen += 1;
-            let fires = waiting.seen == trigger.nth;
+            waiting.match_count += 1;
+            let fires = waiting.match_count == trigger.nth;
             if fires {
                 lines.push((waiting.line, trigger.clone()));
             }
@@ -116,27 +115,27 @@ impl Plan {
     }
 
     /// The lines triggered by the end of a client's operation.
-    pub fn ended(&mut self, client: u8, number: u32) -> Vec<usize> {
-        let (fired, pending) = self.after.iter().partition(|after| (after.0, after.1) == (client, number));
-        self.after = pending;
+    pub fn on_operation_end(&mut self, client: u8, number: u32) -> Vec<usize> {
+        let (fired, pending) = self.after_operations.iter().partition(|after| (after.0, after.1) == (client, number));
+        self.after_operations = pending;
         let fired: Vec<(u8, u32, usize)> = fired;
         fired.into_iter().map(|after| after.2).collect()
     }
 
     fn update_wanted(&mut self) {
         // Events are recorded before they take effect.
-        self.wanted = [0, self.seen];
+        self.wanted_kinds = [0, self.recorded_kinds];
         for WaitingLine { trigger, .. } in &self.waiting {
-            self.wanted[usize::from(trigger.before)] |= bit(trigger.event);
+            self.wanted_kinds[usize::from(trigger.before)] |= bit(trigger.event);
         }
     }
 }
 
-fn matches(trigger: &Trigger, event: &ProtocolEvent, leads: bool) -> bool {
+fn matches(trigger: &Trigger, event: &ProtocolEvent, is_leader: bool) -> bool {
     let node_matches = match trigger.who {
         NodeSelector::Node(node) => node == event.node,
         NodeSelector::Any => true,
-        NodeSelector::Leader => leads,
+        NodeSelector::Leader => is_leader,
     };
     node_matches
         && trigger.event == event.kind
@@ -223,8 +222,8 @@ mod tests {
         let line =
             |client, operation| Line { condition: Condition::After { client, operation }, action: Heal {}.into() };
         plan.reset(&[line(0, 1), line(1, 1), line(0, 1)], None);
-        assert!(plan.ended(0, 2).is_empty());
-        assert_eq!(plan.ended(0, 1), [0, 2]);
-        assert!(plan.ended(0, 1).is_empty());
+        assert!(plan.on_operation_end(0, 2).is_empty());
+        assert_eq!(plan.on_operation_end(0, 1), [0, 2]);
+        assert!(plan.on_operation_end(0, 1).is_empty());
     }
 }

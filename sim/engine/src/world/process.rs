@@ -12,7 +12,7 @@ use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
 
 /// Maximum number of items that wait for a paused node: the capacity of its peers' and clients' buffers. Further items
 /// are lost.
-pub const HELD_MAX: usize = 16 * 1024;
+pub const DEFERRED_MAX: usize = 16 * 1024;
 
 /// One member of the cluster.
 #[derive(Debug)]
@@ -30,15 +30,15 @@ pub struct Process {
     /// Whether the process is paused.
     pub paused: bool,
     /// Scheduled events that are held back until the pause ends.
-    pub held: Vec<Scheduled>,
+    pub deferred: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
     pub leading: Option<View>,
     /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
     /// When the member last handed over its leadership.
-    pub handed_over: Option<Time>,
+    pub handed_over_at: Option<Time>,
     /// The node's deadline after its latest step.
-    pub due: Option<(Time, Timer)>,
+    pub deadline: Option<(Time, Timer)>,
     /// The scheduled end of the driver's current loop iteration.
     pub turn: Option<Handle>,
     /// The scheduled timer; never later than the node's own deadline.
@@ -47,9 +47,9 @@ pub struct Process {
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart.
-    pub failed: Option<Option<Span>>,
+    pub restart_after_disk_error: Option<Option<Span>>,
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
-    pub stopping: Option<Option<Span>>,
+    pub restart_after_stop: Option<Option<Span>>,
     /// Whether the machine has no power, so that peers are not notified. False if only the process died.
     pub is_powered_off: bool,
     /// The rate error of its clock in parts per million.
@@ -57,7 +57,7 @@ pub struct Process {
     /// For each peer, the latest incarnation that this member has seen.
     pub peer_incarnations: Vec<Incarnation>,
     /// The incarnation in which its data directory was copied.
-    pub copied: Option<Incarnation>,
+    pub copied_in: Option<Incarnation>,
     /// Whether its disk is current or is an old copy.
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: it has no disk of the cluster yet, or its member was removed and has stopped.
@@ -69,7 +69,7 @@ pub struct Process {
 pub struct Impairment {
     /// Set if the next disk operation is to fail. The inner value is the time from the resulting stop until the
     /// restart.
-    pub failing: Option<Option<Span>>,
+    pub pending_disk_error: Option<Option<Span>>,
     /// Additional latency of every disk operation.
     pub slow_disk: Span,
     /// Bytes per second on each link to or from another member; 0 for the usual bandwidth.
@@ -77,11 +77,11 @@ pub struct Impairment {
     /// Bytes per second of the disk; 0 for the usual throughput.
     pub throughput: u64,
     /// Whether the disk has no free space.
-    pub full: bool,
+    pub is_disk_full: bool,
     /// Whether the disk blocks writes.
-    pub blocked: bool,
+    pub is_disk_blocked: bool,
     /// Whether the member reports wrong hashes of its state.
-    pub miscounts: bool,
+    pub reports_wrong_hashes: bool,
 }
 
 impl Process {
@@ -95,20 +95,20 @@ impl Process {
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
             paused: false,
-            held: Vec::new(),
+            deferred: Vec::new(),
             leading: None,
-            handed_over: None,
+            handed_over_at: None,
             links: vec![None; peers],
-            due: None,
+            deadline: None,
             turn: None,
             timer: None,
             impairment: Impairment::default(),
-            failed: None,
-            stopping: None,
+            restart_after_disk_error: None,
+            restart_after_stop: None,
             is_powered_off: true,
             skew: 0,
             peer_incarnations: vec![Incarnation::default(); peers],
-            copied: None,
+            copied_in: None,
             disk_version: DiskVersion::Current,
             is_spare: false,
         }
@@ -116,16 +116,16 @@ impl Process {
 
     /// Resets the member to a machine that has never run, and keeps its allocations.
     pub fn reset(&mut self, peers: usize) {
-        let (mut disk, mut held) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.held));
+        let (mut disk, mut deferred) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.deferred));
         let (mut links, mut peer_incarnations) =
             (std::mem::take(&mut self.links), std::mem::take(&mut self.peer_incarnations));
         disk.clear();
-        held.clear();
+        deferred.clear();
         links.clear();
         links.resize(peers, None);
         peer_incarnations.clear();
         peer_incarnations.resize(peers, Incarnation::default());
-        *self = Process { disk, held, links, peer_incarnations, ..Process::new(self.id, 0) };
+        *self = Process { disk, deferred, links, peer_incarnations, ..Process::new(self.id, 0) };
     }
 
     /// Whether a node runs here, paused or not.

@@ -56,7 +56,8 @@ impl World {
             }
         }
         let is_damaged = self.scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
-        let has_quorum = !is_damaged && self.budget.has_phase1_quorum(survivors.intersection(self.budget.core()));
+        let has_quorum =
+            !is_damaged && self.budget.has_phase1_quorum(survivors.intersection(self.budget.stable_members()));
         let recovery = self.read_disks(survivors);
         self.check_rebuilt(recovery, has_quorum);
         if has_quorum {
@@ -94,7 +95,10 @@ impl World {
                 && survivor.identity.bootstrapped.is_some()
                 && let Err(why) = recovery.add(survivor)
             {
-                self.report_violation(Oracle::Recovery, format!("the disk of {id} does not fit the others: {why}"));
+                self.report_violation(
+                    Oracle::Recovery,
+                    format!("the disk of {id} is inconsistent with the others: {why}"),
+                );
                 break;
             }
         }
@@ -109,12 +113,12 @@ impl World {
             let state = recovery.state().expect("it has just executed a batch");
             let outcome = Outcome { digest, log_time: state.log_time(), state_hash: state.state_hash() };
             if self.ghost().outcome(index).is_some_and(|executed| executed != outcome) {
-                let text = format!("the disks that are left lead to another state at {index} than the members had");
+                let text = format!("the state rebuilt from the surviving disks differs from the members' at {index}");
                 return self.report_violation(Oracle::Recovery, text);
             }
         }
-        if has_quorum && !recovery.is_whole() {
-            let text = "the disks that are left contain a phase 1 quorum, and do not decide everything".to_string();
+        if has_quorum && !recovery.is_complete() {
+            let text = "the surviving disks contain a phase 1 quorum, but the recovery is incomplete".to_string();
             return self.report_violation(Oracle::Recovery, text);
         }
         self.check_recovered_state(recovery);
@@ -122,12 +126,12 @@ impl World {
 
     /// A state that recovery reports as complete must contain everything that was chosen.
     fn check_recovered_state(&mut self, recovery: Recovery<AnyService>) {
-        let (is_whole, chosen) = (recovery.is_whole(), self.ghost().chosen_prefix());
+        let (is_whole, chosen) = (recovery.is_complete(), self.ghost().chosen_prefix());
         if let Ok((state, _)) = recovery.finish()
             && is_whole
             && state.applied() < chosen
         {
-            let text = format!("a cluster is rebuilt up to {}, and {chosen} was chosen", state.applied());
+            let text = format!("the rebuilt state ends at {}, but {chosen} was chosen", state.applied());
             self.report_violation(Oracle::Recovery, text);
         }
     }

@@ -38,8 +38,8 @@ pub(super) fn lowest_rate(rates: impl IntoIterator<Item = u64>) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     /// Whether anything is limited at any time of the run.
-    pub are_finite: bool,
-    ends: usize,
+    pub has_limits: bool,
+    endpoints: usize,
     /// For each link: when its send buffer will be empty.
     links: Vec<Time>,
     /// For each member: when its disk will have transferred all bytes submitted so far.
@@ -56,7 +56,7 @@ struct Inbox {
     waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
     arrivals: u64,
     /// For each sender: the virtual finish time of its latest message.
-    shares: BTreeMap<u8, Span>,
+    finish_times: BTreeMap<u8, Span>,
     /// The message in progress, and its virtual finish time.
     current: Option<(Span, Scheduled)>,
 }
@@ -65,16 +65,16 @@ impl Resources {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let Scenario { cluster, network, client_network, disk, processor, plan, .. } = scenario;
         let is_limited = lowest_rate([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0
-            || processor.is_finite()
-            || plan.iter().any(|line| matches!(line.action, Action::Narrow(_)));
+            || processor.has_limited_speed()
+            || plan.iter().any(|line| matches!(line.action, Action::Throttle(_)));
         if !is_limited {
             return Self::default();
         }
-        let (nodes, ends) = (usize::from(cluster.nodes), usize::from(cluster.nodes + cluster.clients));
+        let (nodes, endpoints) = (usize::from(cluster.nodes), usize::from(cluster.nodes + cluster.clients));
         Self {
-            are_finite: true,
-            ends,
-            links: vec![Time::ZERO; ends * ends],
+            has_limits: true,
+            endpoints,
+            links: vec![Time::ZERO; endpoints * endpoints],
             disks: vec![Time::ZERO; nodes],
             processors: (0..nodes).map(|_| Inbox::default()).collect(),
             lanes: (0..nodes * nodes).map(|_| Lane::new(&cluster.options)).collect(),
@@ -98,39 +98,40 @@ impl World {
     }
 
     /// Puts bytes into the send buffer of a link. Returns when the last of them leaves, or `None` if they do not fit.
-    pub(super) fn depart(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
+    pub(super) fn buffer_frame(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
         let (now, rate) = (self.now(), self.bandwidth(link));
         let nodes = self.scenario.cluster.nodes;
         let settings = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
-        let drained_at = self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
-        let (held, budget) = (bytes_in(drained_at.since(now), rate), settings.buffer);
-        if held > budget {
-            self.observe_overflow(link, held, budget);
+        let drained_at = self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
+        let (buffered_bytes, capacity) = (bytes_in(drained_at.since(now), rate), settings.buffer);
+        if buffered_bytes > capacity {
+            self.observe_overflow(link, buffered_bytes, capacity);
             return None;
         }
-        Some(self.occupy(link, bytes))
+        Some(self.reserve_link_time(link, bytes))
     }
 
-    /// Like [`World::depart`], but without the limit of the send buffer. Used for bytes that the send window has
-    /// already limited.
-    pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
+    /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bytes that the send window
+    /// has already limited.
+    pub(super) fn reserve_link_time(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let (now, transfer_time) = (self.now(), time_for(bytes, self.bandwidth(link)));
-        let drained_at = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        let drained_at =
+            &mut self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         *drained_at = now.max(*drained_at) + transfer_time;
         *drained_at
     }
 
-    /// Like [`World::depart`], but also for runs without limits. The size is computed only if it matters.
+    /// Like [`World::buffer_frame`], but also for runs without limits. The size is computed only if it matters.
     #[inline]
-    pub(super) fn departure(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
-        if self.resources.are_finite { self.depart(link, bytes()) } else { Some(self.now()) }
+    pub(super) fn departure_time(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
+        if self.resources.has_limits { self.buffer_frame(link, bytes()) } else { Some(self.now()) }
     }
 
     /// Schedules the end of a disk operation that begins now. It takes the time to transfer its bytes, plus its
     /// latency.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
         let (mut transferred_at, position) = (self.now(), usize::from(id.0));
-        if self.resources.are_finite {
+        if self.resources.has_limits {
             let action = self.processes[position].disk.in_flight().find(|(other, _)| *other == op);
             let action = action.expect("it was submitted").1;
             let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
@@ -150,7 +151,7 @@ impl World {
     /// Queues a message for a member's processor. The member receives it once its processing time has elapsed.
     #[inline]
     pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
-        if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].is_running() {
+        if !self.scenario.processor.has_limited_speed() || !self.processes[usize::from(to.0)].is_running() {
             return self.deliver_to_member(to, item);
         }
         let bytes = match &item {
@@ -161,7 +162,7 @@ impl World {
         let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
         let inbox = &mut self.resources.processors[usize::from(to.0)];
         let virtual_now = inbox.current.as_ref().map_or(Span::ZERO, |(key, _)| *key);
-        let virtual_finish = inbox.shares.entry(from).or_insert(virtual_now);
+        let virtual_finish = inbox.finish_times.entry(from).or_insert(virtual_now);
         *virtual_finish = virtual_now.max(*virtual_finish) + cost;
         inbox.arrivals += 1;
         inbox.waiting.insert((*virtual_finish, inbox.arrivals), (cost, item));
@@ -172,7 +173,7 @@ impl World {
 
     fn process_next(&mut self, id: NodeId) {
         let inbox = &mut self.resources.processors[usize::from(id.0)];
-        let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.shares.clear() };
+        let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.finish_times.clear() };
         inbox.current = Some((key, item));
         self.schedule_after(
             Some(cost),
@@ -181,7 +182,7 @@ impl World {
     }
 
     /// Delivers the message that a processor has finished with, and starts on the next one.
-    pub(super) fn processed(&mut self, id: NodeId) {
+    pub(super) fn finish_processing(&mut self, id: NodeId) {
         let (_, item) = self.resources.processors[usize::from(id.0)].current.take().expect("it was scheduled");
         self.process_next(id);
         self.deliver_to_member(id, item);
@@ -189,7 +190,7 @@ impl World {
 
     /// Drops the work that waited for a member whose process has ended.
     pub(super) fn free_resources(&mut self, id: NodeId) {
-        if self.resources.are_finite {
+        if self.resources.has_limits {
             self.resources.processors[usize::from(id.0)] = Inbox::default();
             self.resources.disks[usize::from(id.0)] = Time::ZERO;
             (0..self.scenario.cluster.nodes).for_each(|peer| self.reset_lane(id, NodeId(peer)));

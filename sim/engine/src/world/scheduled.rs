@@ -56,7 +56,7 @@ pub enum Scheduled {
         connection: Option<ConnectionId>,
     },
     /// A client learns that a connection is broken.
-    Broken {
+    ConnectionBroken {
         connection: ConnectionId,
     },
     /// A member learns that a client has closed a connection.
@@ -66,7 +66,7 @@ pub enum Scheduled {
     },
     /// A member learns whether the client accepts more responses (backpressure). The client's state is read when this
     /// item is processed.
-    Flow {
+    Backpressure {
         connection: ConnectionId,
     },
     /// Unreadable bytes arrive on a connection; the receiver closes it.
@@ -119,7 +119,7 @@ pub enum Scheduled {
         client: (u8, IncarnationNumber),
     },
     /// A client begins its next generated operation.
-    Begin {
+    BeginOperation {
         client: u8,
         /// The position among the client's generated operations.
         number: u32,
@@ -137,12 +137,12 @@ pub enum Scheduled {
         step: Box<ClaimStep>,
     },
     /// A bank client sends its next request.
-    Transfer {
+    BankTransfer {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
     },
     /// A client attempts the next operation of the liveness phase.
-    Fresh {
+    FinalOperation {
         client: u8,
     },
     /// An operator asks for the next part of a backup.
@@ -150,7 +150,7 @@ pub enum Scheduled {
         node: NodeId,
         request: Box<ClientRequest>,
     },
-    /// A line of the plan acts.
+    /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
         line: usize,
@@ -173,7 +173,7 @@ pub enum Scheduled {
 impl Scheduled {
     /// A hash that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
     /// behaviour, and the digest includes state hashes whenever batches are applied.
-    pub fn word(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {
                 let subject = Subject::of(message);
@@ -188,7 +188,7 @@ impl Scheduled {
             Scheduled::ConnectResult { client, endpoint, connection, .. } => {
                 (5, u64::from(client.0), (*endpoint as u64) << 1 | u64::from(connection.is_some()))
             }
-            Scheduled::Broken { connection } => (6, connection.0, 0),
+            Scheduled::ConnectionBroken { connection } => (6, connection.0, 0),
             Scheduled::ClientClosed { connection, .. } => (7, connection.0, 0),
             Scheduled::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
             Scheduled::Turn { node } => (9, u64::from(node.0), 0),
@@ -197,17 +197,17 @@ impl Scheduled {
             Scheduled::DiskReported { node, op, .. } => (12, u64::from(node.0.0), op.0),
             Scheduled::DiskBlocked { node, blocked } => (20, u64::from(node.0.0), u64::from(*blocked)),
             Scheduled::ClientTimer { client } => (13, u64::from(client.0), 0),
-            Scheduled::Begin { client, number } => (14, u64::from(*client), u64::from(*number)),
+            Scheduled::BeginOperation { client, number } => (14, u64::from(*client), u64::from(*number)),
             Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
-            Scheduled::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
+            Scheduled::BankTransfer { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
-            Scheduled::Fresh { client } => (17, u64::from(*client), 0),
+            Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),
             Scheduled::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
             Scheduled::Start { .. } | Scheduled::Fault { .. } => (16, 0, 0),
-            Scheduled::Flow { connection } => (19, connection.0, 0),
+            Scheduled::Backpressure { connection } => (19, connection.0, 0),
             Scheduled::Unreadable { connection, by_client } => (18, connection.0, u64::from(*by_client)),
         };
         mix(a.wrapping_mul(31).wrapping_add(kind)).wrapping_add(b)
@@ -219,7 +219,7 @@ impl Scheduled {
             Scheduled::Deliver { from, message, .. } => Input::Peer { from, message },
             Scheduled::Request { connection, request, .. } => Input::Client { connection, request },
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
-                Input::Gone { connection }
+                Input::ClientClosed { connection }
             }
             Scheduled::Link { peer, up, .. } => Input::Link { peer: peer.0, up },
             Scheduled::DiskReported { op, result, .. } => Input::Disk { op, result },

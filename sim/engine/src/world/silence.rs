@@ -35,17 +35,17 @@ impl World {
         for client in &mut self.clients {
             client.paused = true;
         }
-        self.settled = Some(self.now() + self.scenario.cluster.options.election_timeout);
+        self.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 
     /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing it late
     /// does no harm.
     pub(super) fn is_repaired(&mut self) -> bool {
         let now = self.now();
-        if self.settled.is_some_and(|settled| now < settled) {
+        if self.settles_at.is_some_and(|settles_at| now < settles_at) {
             return false;
         }
-        self.settled = Some(now + self.scenario.cluster.options.heartbeat);
+        self.settles_at = Some(now + self.scenario.cluster.options.heartbeat);
         self.pending_repair().is_none()
     }
 
@@ -55,8 +55,8 @@ impl World {
         if !self.processes.iter().filter_map(|process| process.node.as_ref()).any(|node| leads(&node.status())) {
             return Some("no member leads".to_string());
         }
-        let core = self.budget.core();
-        let is_leader_in_core = !self.leader_is_cut_off();
+        let core = self.budget.stable_members();
+        let is_leader_in_core = !self.leader_may_be_cut_off();
         let last_epoch = self.last_epoch();
         let longest_lease = LEASE_MAX.max(self.scenario.workload.lease);
         let mut first_commit_index: Option<Index> = None;
@@ -100,7 +100,7 @@ impl World {
 
     /// Crashes one more stable member. With probability 1/2 it is the leader, if stable; else a random one.
     pub(super) fn crash_once_more(&mut self) {
-        let core = self.budget.core();
+        let core = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
         let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
         let random_member = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
@@ -113,8 +113,8 @@ impl World {
         // one otherwise.
         let knows_another =
             |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
-        let stays_down = self.clients.iter().all(knows_another) && self.budget.leave(node);
-        self.outcome.counters.count(Counter::LastCrashes);
+        let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);
+        self.outcome.counters.count(Counter::CrashesAfterRepair);
         if self.listener.is_some() {
             self.trace(TraceEvent::Crashed { node, power });
         }

@@ -3,7 +3,7 @@
 use super::{World, client::Origin};
 use crate::{
     oracle::Oracle,
-    subject::{Call, Random, Request, ServiceUnderTest},
+    subject::{ClientOperation, Random, Request, ServiceUnderTest},
 };
 use bytes::Bytes;
 use iosdb_checker::history::{self, Answer, Data, Verb};
@@ -15,7 +15,7 @@ use iosdb_core::{
 impl World {
     /// Makes a client submit a random request.
     pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
-        let number = self.clients[usize::from(client_id)].begun + 1;
+        let number = self.clients[usize::from(client_id)].operations_begun + 1;
         let (execution_mode, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {
             Request::Write(bytes) => (ExecutionMode::Write, bytes),
             Request::Read(bytes) => (ExecutionMode::Read(ReadMode::Leader), bytes),
@@ -28,9 +28,9 @@ impl World {
 
     /// Compares all answers with the model of the service, if it has one.
     pub(super) fn check_subject(&mut self, subject: &ServiceUnderTest) {
-        let executed = self.executed();
+        let executed = self.execution_order();
         let operations = self.history.operations().iter().zip(&self.records);
-        let calls = operations.map(|(operation, record)| Call {
+        let calls = operations.map(|(operation, record)| ClientOperation {
             client: record.client,
             number: record.number,
             is_read: record.execution_mode != ExecutionMode::Write,
@@ -64,6 +64,6 @@ pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
 fn reply_of(answer: &Answer) -> &[u8] {
     match answer {
         Answer::Value { value, .. } => &value.0,
-        other => unreachable!("{other:?} is no reply of this service"),
+        other => unreachable!("{other:?} is not a reply of this service"),
     }
 }

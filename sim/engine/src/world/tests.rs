@@ -51,8 +51,8 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
         count(|event| matches!(event, TraceEvent::Lost { .. })),
     ];
     assert!(sent > 300 && delivered + lost <= sent && sent - delivered - lost < 50, "{sent}, {delivered}, {lost}");
-    assert_eq!(count(|event| matches!(event, TraceEvent::Begun { .. })), traced.operations);
-    assert_eq!(count(|event| matches!(event, TraceEvent::Ended { .. })), traced.operations);
+    assert_eq!(count(|event| matches!(event, TraceEvent::OperationBegan { .. })), traced.operations);
+    assert_eq!(count(|event| matches!(event, TraceEvent::OperationEnded { .. })), traced.operations);
     assert!(count(|event| matches!(event, TraceEvent::Chosen { .. })) > 10);
 }
 
@@ -68,7 +68,7 @@ fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
                 TraceEvent::Sent { message_id, .. } => assert!(sent.insert(*message_id), "{event} twice"),
                 TraceEvent::Delivered { message_id }
                 | TraceEvent::Lost { message_id, .. }
-                | TraceEvent::Held { message_id } => {
+                | TraceEvent::HeldByPause { message_id } => {
                     assert!(sent.contains(message_id), "{event}, but it was never sent");
                 }
                 _ => assert!(!event.to_string().is_empty()),
@@ -129,11 +129,11 @@ fn each_kind_of_fault_is_injected_and_counted() {
     check("at 1200ms skew n1 400", &[(ClocksSkewed, 1)]);
     check("at 1200ms slow n1 links 20ms for=100ms", &[(LinksSlow, 1)]);
     check("at 1200ms cut n0>n1 n1>n2 n2>n0 for=100ms", &[(PartitionsPartial, 1)]);
-    check("at 1200ms isolate n1 for=10ms times=5 gap=20ms", &[(Partitions, 1), (PartitionsAgain, 4)]);
-    check("at 1200ms clog n0>n1 for=100ms times=2 gap=1ms", &[(LinksClogged, 1), (PartitionsAgain, 1)]);
+    check("at 1200ms isolate n1 for=10ms times=5 gap=20ms", &[(Partitions, 1), (PartitionsRepeated, 4)]);
+    check("at 1200ms clog n0>n1 for=100ms times=2 gap=1ms", &[(LinksClogged, 1), (PartitionsRepeated, 1)]);
     check("order priorities links step=3ms\nat 1200ms rerank\nat 1300ms rerank", &[(PrioritiesChanged, 2)]);
-    check("at 1200ms jump n1 5s", &[(ClocksLeapt, 1)]);
-    check("at 1200ms jump n1 -50ms for=20ms times=3 gap=30ms", &[(ClocksLeapt, 3), (ClocksHeldBack, 3)]);
+    check("at 1200ms jump n1 5s", &[(ClockJumpsForward, 1)]);
+    check("at 1200ms jump n1 -50ms for=20ms times=3 gap=30ms", &[(ClockJumpsForward, 3), (ClockJumpsBackward, 3)]);
     check("at 1200ms crash c0", &[(ClientCrashes, 1)]);
     check("at 1200ms disconnect c0", &[(ClientDisconnects, 1)]);
     check("at 1200ms pause c0 for=300ms", &[(ClientPauses, 1)]);
@@ -142,7 +142,7 @@ fn each_kind_of_fault_is_injected_and_counted() {
 #[test]
 fn reconfigure_retries_until_the_target_epoch() {
     let once = run_plan("at 1ms change leader window=2");
-    assert_eq!(once.counters.get(Counter::ChangesCommitted), 0, "nobody leads yet");
+    assert_eq!(once.counters.get(Counter::ChangesCommitted), 0, "there is no leader yet");
     check("at 1ms reconfigure until=1 every=50ms window=2", &[(Counter::ChangesCommitted, 1)]);
     check("at 1ms reconfigure until=3 every=50ms window=2", &[(Counter::ChangesCommitted, 3)]);
 }
@@ -160,7 +160,7 @@ fn a_clogged_link_delivers_in_order_and_at_once() {
     for (time, event) in events {
         match event {
             TraceEvent::Sent { message_id, from, to, .. } => sent.push((message_id, (from, to))),
-            TraceEvent::Stuck { message_id } => stuck.push(message_id),
+            TraceEvent::HeldByClog { message_id } => stuck.push(message_id),
             TraceEvent::Delivered { message_id } if stuck.contains(&message_id) => {
                 assert_eq!(time, Time(1_300_000_000));
                 delivered.push(message_id);
@@ -230,20 +230,20 @@ fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
 fn corrupt_record_is_detected_at_restart_and_repaired_from_peers() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 bit\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (RottenFound, 1), (RottenRepaired, 1)]);
+    check(lines, &[(RotBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines =
         "at 1500ms rot n1 body index=2 whole\nat 1500ms rot n1 slot index=2 whole\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (RotSlot, 1), (LossesFound, 1), (LossesRepaired, 1)]);
+    check(lines, &[(RotBody, 1), (RotSlot, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
 }
 
 #[test]
 fn misdirected_writes_and_unreadable_sectors_are_detected() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 misdirected\nat 1501ms crash n1 power for=50ms";
-    check(lines, &[(RotBody, 1), (RottenFound, 1), (RottenRepaired, 1)]);
+    check(lines, &[(RotBody, 1), (CorruptEntriesFound, 1), (EntriesRepaired, 1)]);
     let lines = "at 1500ms rot n1 body index=2 unreadable\nat 1501ms crash n1 power for=50ms";
-    let outcome = check(lines, &[(RotBody, 1), (LossesFound, 0)]);
-    let (found, repaired) = (outcome.counters.get(RottenFound), outcome.counters.get(RottenRepaired));
+    let outcome = check(lines, &[(RotBody, 1), (IncompleteLogsFound, 0)]);
+    let (found, repaired) = (outcome.counters.get(CorruptEntriesFound), outcome.counters.get(EntriesRepaired));
     assert!(found > 1 && repaired == found, "a sector holds more than one record");
     let lines = "at 1500ms rot n1 identity unreadable\nat 1501ms crash n1 power for=50ms";
     check(lines, &[(RotIdentity, 1), (OpensRefused, 0), (Restarts, 1)]);
@@ -251,21 +251,21 @@ fn misdirected_writes_and_unreadable_sectors_are_detected() {
 
 #[test]
 fn a_completely_damaged_log_file_is_repaired_from_peers() {
-    use Counter::{LossesFound, LossesRepaired, RotSegment};
+    use Counter::{IncompleteLogsFound, IncompleteLogsRepaired, RotSegment};
     for damage in ["whole", "zero", "unreadable"] {
         let lines = format!("at 1200ms rot n1 segment {damage}\nat 1210ms crash n1 process for=50ms");
-        check(&lines, &[(RotSegment, 1), (LossesFound, 1), (LossesRepaired, 1)]);
+        check(&lines, &[(RotSegment, 1), (IncompleteLogsFound, 1), (IncompleteLogsRepaired, 1)]);
     }
 }
 
 #[test]
 fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
-    use Counter::{CopiesKnown, CopiesRefused, CopiesTurnedAway, OpensRefused};
+    use Counter::{CopiesRefused, OldCopiesDetectable, OldCopiesRejected, OpensRefused};
     let (core, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
-    check(&lines, &[(CopiesKnown, 1), (CopiesTurnedAway, 1), (OpensRefused, 1)]);
+    check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
     // The restore is refused: the others have seen the incarnation that would start from the copy, but no later one.
     let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
@@ -295,7 +295,7 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
         outcome.counters
     };
     let counters = counters_of("at 1200ms full n1 for=1200ms");
-    assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0, "{counters:?}");
+    assert!(counters.get(DiskFullErrors) > 1 && counters.get(Fenced) == 0, "{counters:?}");
     // A leader without space for new entries steps down.
     let counters = counters_of("at 1200ms full leader for=2s");
     assert!(counters.get(ViewChanges) >= 2 && counters.get(Fenced) == 0);
@@ -304,7 +304,7 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
     assert!(counters.get(Stops) == 1 && counters.get(Restarts) > 0);
     // Each incarnation begins with a segment of its own, and waits until there is space for it.
     let counters = counters_of("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
-    assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
+    assert!(counters.get(DiskFullErrors) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
     // Nothing is stored on blocked disks, and the cluster resumes when they are unblocked.
     for nodes in [&["n1"][..], &["leader"], &["n0", "n1", "n2"]] {
         let lines: Vec<_> = nodes.iter().map(|node| format!("at 1200ms full {node} blocked for=1s")).collect();
@@ -326,17 +326,17 @@ fn detects_stable_members_that_do_not_converge() {
     // All client operations are done, but one stable member has lost its state.
     let mut world = World::default();
     assert_eq!(world.run(&calm()).violation, None);
-    world.settled = Some(world.now());
-    assert!(world.is_done());
+    world.settles_at = Some(world.now());
+    assert!(world.is_liveness_phase_done());
     lose_member_state(&mut world);
-    assert!(!world.is_done());
+    assert!(!world.is_liveness_phase_done());
     world.next_phase();
     assert_eq!(violated_oracle(&world), Some(Oracle::Liveness));
 }
 
 /// One stable member loses its state.
 fn lose_member_state(world: &mut World) {
-    let member = world.budget.core().iter().next().expect("a core has members");
+    let member = world.budget.stable_members().iter().next().expect("a core has members");
     world.processes[usize::from(member.0)].node = None;
 }
 
@@ -408,7 +408,7 @@ fn only_a_disk_error_justifies_fencing() {
         [(true, disk.clone(), None), (false, disk, Some(Oracle::Health)), (true, other, Some(Oracle::Health))]
     {
         let (mut world, n0) = started_world();
-        world.processes[0].failed = failed.then_some(None);
+        world.processes[0].restart_after_disk_error = failed.then_some(None);
         assert!(!world.perform(n0, world.processes[0].incarnation, Output::Fence(fault)));
         assert_eq!(violated_oracle(&world), expected);
     }
@@ -464,7 +464,13 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
             let (mut world, n0) = started_world();
             world.encoder = Some(Encoder::default());
             let node = (n0, world.processes[0].incarnation);
-            world.connections.push(SimConnection { client: (0, 1), endpoint: 0, node, broken: false, closed: false });
+            world.connections.push(SimConnection {
+                client: (0, 1),
+                endpoint: 0,
+                node,
+                is_broken: false,
+                is_closed: false,
+            });
             (world, node, ConnectionId(0))
         };
         let (mut world, (n0, incarnation), connection) = connected();
@@ -502,7 +508,7 @@ fn members_reconnect_after_damaged_frames() {
     assert_eq!(outcome.counters.get(Counter::FramesDamaged), damaged as u64);
     assert!(damaged > 20, "{damaged} frames");
     assert!(count(|event| matches!(event, TraceEvent::Link { up: false, .. })) > 10, "links break");
-    assert!(count(|event| matches!(event, TraceEvent::Broken { .. })) > 0, "connections break");
+    assert!(count(|event| matches!(event, TraceEvent::ConnectionBroken { .. })) > 0, "connections break");
     assert!(outcome.counters.get(Counter::Answered) > 200, "clients reconnect and get answers");
 }
 
@@ -558,7 +564,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
             let (replication, recovery) = (u32::from(q2), u32::from(q1));
             scenario.cluster.quorum =
                 QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2: replication, phase1: recovery };
-            let Liveness::Core { within, .. } = scenario.liveness else { panic!("a swarm has to end") };
+            let Liveness::Core { within, .. } = scenario.liveness else { panic!("liveness is on") };
             scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "n = {nodes}, Q2 = {q2}, Q1 = {q1}, seed {}", scenario.seed);
@@ -610,5 +616,5 @@ fn lease_of_paused_leader_expires() {
     );
     let outcome = run(&text.parse().unwrap());
     assert_eq!(outcome.violation, None);
-    assert!(outcome.counters.get(Counter::LeaseReads) > 0 && outcome.counters.get(Counter::LeasesLapsed) > 0);
+    assert!(outcome.counters.get(Counter::LeaseReads) > 0 && outcome.counters.get(Counter::ReadsAfterLeaseExpiry) > 0);
 }

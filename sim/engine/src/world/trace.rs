@@ -3,7 +3,7 @@
 use super::{
     World,
     network::{Arrivals, BlockId},
-    process::HELD_MAX,
+    process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{DiskWork, Loss, MessageId, TraceEvent},
 };
@@ -57,7 +57,7 @@ impl World {
             _ if arrivals.damage.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Damaged }),
             0 => self.trace(TraceEvent::Lost { message_id, why }),
             1 => {}
-            copies => self.trace(TraceEvent::Repeated { message_id, copies }),
+            copies => self.trace(TraceEvent::Duplicated { message_id, copies }),
         }
     }
 
@@ -73,10 +73,10 @@ impl World {
     pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
         let process = &self.processes[usize::from(to.0)];
-        let event = match (process.is_running(), process.paused, process.held.len() < HELD_MAX) {
-            (false, ..) => TraceEvent::Lost { message_id, why: Loss::Down },
-            (true, true, true) => TraceEvent::Held { message_id },
-            (true, true, false) => TraceEvent::Lost { message_id, why: Loss::Full },
+        let event = match (process.is_running(), process.paused, process.deferred.len() < DEFERRED_MAX) {
+            (false, ..) => TraceEvent::Lost { message_id, why: Loss::ReceiverDown },
+            (true, true, true) => TraceEvent::HeldByPause { message_id },
+            (true, true, false) => TraceEvent::Lost { message_id, why: Loss::ReceiverFull },
             (true, false, _) => TraceEvent::Delivered { message_id },
         };
         self.trace(event);
@@ -86,13 +86,13 @@ impl World {
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
-        let (paused, full) = (client.paused, client.held.len() >= HELD_MAX);
+        let (paused, full) = (client.paused, client.held.len() >= DEFERRED_MAX);
         match item {
             Scheduled::Response { message_id, .. } if paused && !full => {
-                self.trace(TraceEvent::Held { message_id: *message_id })
+                self.trace(TraceEvent::HeldByPause { message_id: *message_id })
             }
             Scheduled::Response { message_id, .. } if paused => {
-                self.trace(TraceEvent::Lost { message_id: *message_id, why: Loss::Full })
+                self.trace(TraceEvent::Lost { message_id: *message_id, why: Loss::ReceiverFull })
             }
             Scheduled::Response { message_id, connection, .. } => {
                 let is_open = self.endpoint_of(*connection).is_some();
@@ -100,12 +100,12 @@ impl World {
                 self.trace(if is_open {
                     TraceEvent::Delivered { message_id }
                 } else {
-                    TraceEvent::Lost { message_id, why: Loss::Gone }
+                    TraceEvent::Lost { message_id, why: Loss::ConnectionClosed }
                 });
             }
-            Scheduled::Broken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
+            Scheduled::ConnectionBroken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
                 let node = self.connections[connection.0 as usize].node.0;
-                self.trace(TraceEvent::Broken { client: client_id, node });
+                self.trace(TraceEvent::ConnectionBroken { client: client_id, node });
             }
             _ => {}
         }
@@ -134,7 +134,7 @@ impl World {
             Outcome::Unknown { why } => Some(why.to_string()),
         };
         let outcome = recorded.unwrap_or(history::Outcome::Unknown);
-        self.trace(TraceEvent::Ended { client, number, outcome, why });
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
     }
 
     #[cold]
@@ -150,7 +150,7 @@ impl World {
             _ => Vec::new(),
         };
         facts.retain(is_traced);
-        self.trace(TraceEvent::Written { node, incarnation, op, file: action.file(), work, facts });
+        self.trace(TraceEvent::DiskSubmitted { node, incarnation, op, file: action.file(), work, facts });
     }
 
     #[cold]
@@ -187,16 +187,19 @@ impl World {
 
     #[cold]
     pub(super) fn trace_priorities(&mut self) {
-        let delays =
-            self.network.ranked().map(|((from, to), by)| ((self.endpoint(from), self.endpoint(to)), by)).collect();
-        self.trace(TraceEvent::PrioritiesChanged { behind: delays });
+        let delays = self
+            .network
+            .priority_delays()
+            .map(|((from, to), by)| ((self.endpoint(from), self.endpoint(to)), by))
+            .collect();
+        self.trace(TraceEvent::PrioritiesChanged { delays });
     }
 
     /// Traces that an item waits on a clogged link.
     #[cold]
     pub(super) fn trace_wait(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {
-            self.trace(TraceEvent::Stuck { message_id });
+            self.trace(TraceEvent::HeldByClog { message_id });
         }
     }
 }

@@ -7,14 +7,14 @@
 //!
 //! ```text
 //! Sent ──┬─> Delivered                       once for each copy that arrives,
-//!        ├─> Held ──> Delivered              after a pause of its receiver,
-//!        ├─> Stuck ─> Delivered              after waiting on a clogged link,
+//!        ├─> HeldByPause ─> Delivered        after a pause of its receiver,
+//!        ├─> HeldByClog ──> Delivered        after waiting on a clogged link,
 //!        ├─> Lost                            or lost on the way, or because the receiver is down
 //!        └─> (nothing)                       still on its way when the run ends
 //!
-//! Written ──┬─> Synced, Durable              a disk operation succeeds,
-//!           ├─> SyncFailed                   fails,
-//!           └─> Crashed / Fenced / Stopped   or never ends; PowerLost reports the outcome of unsynced writes
+//! DiskSubmitted ──┬─> Synced, Durable              a disk operation succeeds,
+//!                 ├─> SyncFailed                   fails,
+//!                 └─> Crashed / Fenced / Stopped   or never ends; PowerLost reports the outcome of unsynced writes
 //! ```
 //!
 //! Events are only constructed when a run is traced, and tracing never influences a run.
@@ -22,7 +22,7 @@
 use super::{disk::CrashDamage, network::BlockId, scheduled::IncarnationNumber};
 use crate::{
     oracle::Violation,
-    scenario::{Action, Endpoint, event::Subject, faults::Slow},
+    scenario::{Action, Endpoint, event::Subject, faults::Component},
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
@@ -52,11 +52,11 @@ pub enum Loss {
     /// Its link was at capacity.
     LinkFull,
     /// It arrived at a member that was down.
-    Down,
+    ReceiverDown,
     /// It arrived on a connection that one end had closed, or at another incarnation of the member.
-    Gone,
+    ConnectionClosed,
     /// The queue of its paused receiver was full.
-    Full,
+    ReceiverFull,
     /// Its bytes changed on the way, so the receiver closed the connection.
     Damaged,
 }
@@ -94,7 +94,7 @@ pub enum TraceEvent {
         text: String,
     },
     /// The network will deliver several copies of the message.
-    Repeated {
+    Duplicated {
         message_id: MessageId,
         /// The total number of copies.
         copies: u8,
@@ -105,11 +105,11 @@ pub enum TraceEvent {
         why: Loss,
     },
     /// The message arrived at a paused receiver and is queued there.
-    Held {
+    HeldByPause {
         message_id: MessageId,
     },
     /// The message waits at the receiving end of a clogged link.
-    Stuck {
+    HeldByClog {
         message_id: MessageId,
     },
     /// The receiver processes the message.
@@ -124,7 +124,7 @@ pub enum TraceEvent {
         incarnation: IncarnationNumber,
     },
     /// A member refuses to start with the contents of its disk.
-    Refused {
+    StartRefused {
         node: NodeId,
         why: String,
     },
@@ -171,7 +171,7 @@ pub enum TraceEvent {
     },
     /// A member reports a trace event of its own: a promise, an acceptance, a commit, a change of leader. This is the
     /// member's belief, not a fact.
-    Noted {
+    NodeNote {
         node: NodeId,
         note: Note,
     },
@@ -190,7 +190,7 @@ pub enum TraceEvent {
 
     // ---- Disks.
     /// A disk operation was submitted. Its writes are not durable yet.
-    Written {
+    DiskSubmitted {
         node: NodeId,
         incarnation: IncarnationNumber,
         /// Unique within one incarnation.
@@ -220,15 +220,15 @@ pub enum TraceEvent {
     },
 
     // ---- Faults.
-    /// A line of the plan acts. The next events show its effects.
-    Acted {
+    /// A line of the fault plan is executed. The next events show its effects.
+    PlanAction {
         /// The line's position in the plan.
         line: usize,
         action: Action,
         /// The member whose event triggered the line.
         it: Option<NodeId>,
     },
-    /// The line that just acted had no effect.
+    /// The action of the preceding `PlanAction` had no effect.
     NoEffect {
         /// The line's position in the plan.
         line: usize,
@@ -257,7 +257,7 @@ pub enum TraceEvent {
     /// The message priorities have changed.
     PrioritiesChanged {
         /// The extra delay of each listed link; all others have none.
-        behind: Vec<((Endpoint, Endpoint), Span)>,
+        delays: Vec<((Endpoint, Endpoint), Span)>,
     },
     /// A fault of a member took effect or ended. If programs that read the trace must recognise a fault, that fault has
     /// its own variant instead.
@@ -268,7 +268,7 @@ pub enum TraceEvent {
     /// A member's disk or links are slower by the given time; the time is zero when the slowdown ends.
     Slowed {
         node: NodeId,
-        what: Slow,
+        what: Component,
         by: Span,
     },
     /// The safety phase is over: no more faults are injected into these members. Links among them and links with all
@@ -279,7 +279,7 @@ pub enum TraceEvent {
 
     // ---- Clients.
     /// A client begins an operation.
-    Begun {
+    OperationBegan {
         client: u8,
         /// The operation's number within the client, from 1.
         number: u32,
@@ -288,7 +288,7 @@ pub enum TraceEvent {
         origin: Origin,
     },
     /// An operation has ended, as far as the client knows.
-    Ended {
+    OperationEnded {
         client: u8,
         number: u32,
         outcome: Outcome,
@@ -296,12 +296,12 @@ pub enum TraceEvent {
         why: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.
-    ClientNoted {
+    ClientNote {
         client: u8,
         note: ClientNote,
     },
     /// A client opens a connection to a member.
-    Called {
+    Connecting {
         client: u8,
         node: NodeId,
     },
@@ -310,7 +310,7 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    Broken {
+    ConnectionBroken {
         client: u8,
         node: NodeId,
     },

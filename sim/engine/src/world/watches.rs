@@ -108,7 +108,7 @@ impl ChangeLog {
             change.before == before && (change.deleted || change.after.metadata.version == version)
         });
         if is_claim_key(&change.after.key) || is_bank_key(&change.after.key) {
-            self.left_out.add(history::store::changes(change.revision), change.before.is_some(), !change.deleted);
+            self.left_out.add(history::store::change_count(change.revision), change.before.is_some(), !change.deleted);
         }
         self.changes.push(change);
         is_consistent
@@ -251,7 +251,7 @@ impl World {
         let in_range = got.iter().all(|change| (from..next).contains(&change.revision));
         if known != expected || !in_order || !in_range || next < from {
             let text =
-                format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; they had {expected:?}");
+                format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; expected {expected:?}");
             return self.report_violation(Oracle::Watch, text);
         }
         self.outcome.counters.add(Counter::WatchEvents, got.len() as u64);

@@ -10,8 +10,8 @@ const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span:
 
 /// A store with the key `n`, a lease, and `megabytes` of junk.
 fn full_store(megabytes: u8) -> Harness {
-    let mut store = Store::new(Limits { state: QUOTA, ..Limits::default() });
-    let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let mut store = Store::new(Limits { quota_bytes: QUOTA, ..Limits::default() });
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut apply = |operation: Operation<'_>| store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     apply(put(b"n", b"9"));
     apply(Operation::Grant { lease: LEASE, ttl: Span::secs(60) });
@@ -54,13 +54,13 @@ fn the_quota_blocks_only_growth() {
 #[test]
 fn reserve_is_bounded_and_reclaimed() {
     let mut harness = full_store(1);
-    let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
         let admitted = harness.store.check(Access::Write, &request);
         admitted.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
     });
-    assert_eq!(admitted.count(), 1031, "256 KiB");
+    assert_eq!(admitted.count(), 1031, "the reserve is 256 KiB");
     assert_eq!(admit(&harness, &[GRANT]), FULL);
     harness.run(&[Operation::Revoke { lease: LEASE }]);
     assert_eq!((admit(&harness, &[GRANT]), harness.store.reserved_bytes), (Ok(()), 0));
@@ -82,7 +82,7 @@ fn above_the_ceiling_only_the_reserve_and_requests_that_cannot_grow_are_admitted
 fn above_the_ceiling_a_key_cannot_leave_the_reserve_by_losing_its_lease() {
     for (megabytes, verdict) in [(1, Ok(())), (65, FULL)] {
         let mut harness = full_store(megabytes);
-        let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let attach = Operation::put_with_lease(b"k", b"v", LEASE);
         harness.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
         assert_eq!((admit(&harness, &[put(b"k", b"v")]), admit(&harness, &[attach])), (verdict, Ok(())));
@@ -106,7 +106,7 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     assert!(is_head(&head) && copy.restore(&head));
     assert_eq!((copy.usage().alarms.len(), copy.fingerprint()), (2, harness.store.fingerprint()));
     copy.prepare_restore(RestoredLeases::Drop);
-    assert_eq!(copy.usage().alarms, [], "a restored cluster has none");
+    assert_eq!(copy.usage().alarms, [], "a restored cluster has no alarms");
 
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
         assert_eq!(admit(&harness, &[set(kind, false)]), Ok(()));

@@ -40,8 +40,8 @@ fn random_request(random: &mut Random) -> Vec<u8> {
             4 => Operation::delete(&key),
             5 => Operation::Delete { keys: Keys::Between(&key, &other), limit: 2, previous: true },
             6 => Operation::Increment { key: &key, by: 1 },
-            7 => Operation::Put(Put { key: &key, value: None, lease: Attach::To(lease), previous: true }),
-            8 => Operation::Put(Put { key: &key, value: Some(&value), lease: Attach::To(lease), previous: false }),
+            7 => Operation::Put(Put { key: &key, value: None, lease: PutLease::To(lease), previous: true }),
+            8 => Operation::Put(Put { key: &key, value: Some(&value), lease: PutLease::To(lease), previous: false }),
             9 => Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&then) },
             10 => Operation::PutSequential { prefix: b"k", value: &value, lease },
             _ => Operation::Range(Range::new(Keys::From(&key))),
@@ -51,7 +51,7 @@ fn random_request(random: &mut Random) -> Vec<u8> {
     let standalone = match random.below(30) {
         0 | 1 => Operation::Grant { lease: LeaseId(1 + random.below(3)), ttl: Span::secs(1 + random.below(9)) },
         2 => Operation::Revoke { lease: LeaseId(1 + random.below(3)) },
-        3 => Operation::Raise { revision: Revision(random.below(400)) },
+        3 => Operation::RaiseRevision { revision: Revision(random.below(400)) },
         _ => return bytes,
     };
     encode_list(&[standalone])
@@ -70,7 +70,7 @@ fn snapshot_and_restore(harness: &mut Harness, random: &mut Random) -> Store {
             Captured::End => break,
         }
         if random.below(3) == 0 {
-            harness.raw(&random_request(random));
+            harness.run_encoded(&random_request(random));
         }
         if random.below(9) == 0 {
             let revision = Revision(harness.store.revision().0.saturating_sub(random.below(20)));
@@ -91,14 +91,14 @@ fn uncompacted_revisions_are_readable_in_store_and_snapshot() {
         for step in 0..300 {
             harness.log_time = harness.log_time + Span::millis(random.below(400));
             states.insert(harness.store.revision(), state(&harness.store, Revision(0)));
-            harness.raw(&random_request(&mut random));
+            harness.run_encoded(&random_request(&mut random));
             if random.below(50) == 0 {
                 let revision = Revision(harness.store.revision().0.saturating_sub(random.below(50)));
                 harness.run(&[Operation::Compact { revision }]);
             }
             if step % 100 == 99 {
                 let mut copy = snapshot_and_restore(&mut harness, &mut random);
-                copy.snapshotting = None;
+                copy.snapshot_progress = None;
                 let from = copy.history.compacted();
                 let known: Vec<_> = states.range(from..copy.revision()).collect();
                 assert!(step == 0 || !known.is_empty());
@@ -121,7 +121,7 @@ fn old_revisions_of_a_hot_key_are_found_quickly_and_correctly() {
     let mut harness = Harness::default();
     let last = 5_000;
     for value in 0..last {
-        let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        let at = ApplyContext { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
         harness.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
     }
     for value in (0..last).step_by(37).chain([last - 1]) {

@@ -10,8 +10,8 @@ use iosdb_core::{
     service::{CommandResult, Machine, Restorer, Service, Snapshotter},
 };
 
-/// A time of day in 2026, in microseconds.
-const NOON: u64 = 1_797_940_800_000_000;
+/// A Unix time in 2026.
+const NOON_MICROS: u64 = 1_797_940_800_000_000;
 const TTL: Span = Span::secs(9);
 
 fn configuration() -> Configuration {
@@ -48,7 +48,7 @@ fn state(lease: LeaseId) -> Machine<Store> {
     machine
 }
 
-/// Restores `state`, and applies the start batch at `micros`, the time of day in microseconds.
+/// Restores `state`, and applies the start batch at `micros`, a Unix time.
 fn restart_from(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
     let mut machine = state.clone().prepare_restore(leases);
     apply(&mut machine, &Batch::start(micros * 1000));
@@ -60,9 +60,9 @@ fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
 }
 
 /// The remaining bytes of a snapshot in progress.
-fn stream(mut snapshotter: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
+fn finish_snapshot(mut snapshotter: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
     let mut stream = Vec::new();
-    while !snapshotter.is_over() {
+    while !snapshotter.is_finished() {
         stream.extend(snapshotter.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
     }
     stream
@@ -93,7 +93,7 @@ fn restored_members_have_equal_state_before_start() {
     assert_eq!(hashes.len(), 1);
 
     let mut near_overflow = state(LeaseId(7));
-    run(&mut near_overflow, &[Operation::Raise { revision: Revision(1 << 62) }]);
+    run(&mut near_overflow, &[Operation::RaiseRevision { revision: Revision(1 << 62) }]);
     assert!(Restoration::new(NodeId(0), &configuration, near_overflow, RestoredLeases::Keep, 1).is_none());
 }
 
@@ -103,8 +103,11 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
     let mut last = (Revision(0), LeaseId::NONE, SessionId { index: Index::ZERO, position: 0 });
     for round in 0..40 {
         // Restores are 20 microseconds apart. They use both the original backup and backups of restored clusters.
-        let mut machine =
-            restart_from(&backups[round * 7 % 5 % backups.len()], RestoredLeases::Keep, NOON + 20 * round as u64);
+        let mut machine = restart_from(
+            &backups[round * 7 % 5 % backups.len()],
+            RestoredLeases::Keep,
+            NOON_MICROS + 20 * round as u64,
+        );
         let (revision, lease) = (machine.revision(), lease_of(&machine, b"b"));
         let session = run(&mut machine, &[Operation::put(b"a", b"2")]);
         assert!(revision > last.0 && lease > last.1 && session > last.2, "round {round}");
@@ -118,32 +121,32 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
 
 #[test]
 fn start_batch_applies_only_once_and_only_after_a_restore() {
-    let mut machine = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON);
-    assert_eq!((machine.revision(), machine.service().oldest()), (Revision(NOON), Revision(NOON)));
+    let mut machine = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON_MICROS);
+    assert_eq!((machine.revision(), machine.service().oldest()), (Revision(NOON_MICROS), Revision(NOON_MICROS)));
     for machine in [&mut machine, &mut state(LeaseId(7))] {
         let hash = machine.state_hash();
-        apply(machine, &Batch::start(2 * NOON * 1000));
+        apply(machine, &Batch::start(2 * NOON_MICROS * 1000));
         assert_eq!(machine.state_hash(), hash);
     }
 }
 
 #[test]
 fn revisions_continue_above_backup_despite_wrong_clock() {
-    for highest in [1, NOON, 1 << 52] {
-        for unix_ns in [0, 60_000_000_000, (NOON - 1) * 1000, NOON * 1000, u64::MAX] {
+    for highest in [1, NOON_MICROS, 1 << 52] {
+        for unix_ns in [0, 60_000_000_000, (NOON_MICROS - 1) * 1000, NOON_MICROS * 1000, u64::MAX] {
             let first = first_number(highest, unix_ns);
             assert!(first > highest && first < 1 << 53, "{highest} at {unix_ns}");
             assert!(clock_number(highest, unix_ns).is_some() || first >= highest + RESTORE_GAP);
         }
     }
-    assert!(first_number(1 << 52, (NOON + 5) * 1000) > first_number(1 << 52, NOON * 1000));
+    assert!(first_number(1 << 52, (NOON_MICROS + 5) * 1000) > first_number(1 << 52, NOON_MICROS * 1000));
 }
 
 #[test]
 fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
     // The second id is the one at which the restored cluster's lease counter starts.
-    for old in [LeaseId(7), LeaseId(NOON)] {
-        let mut machine = restart_from(&state(old), RestoredLeases::Keep, NOON);
+    for old in [LeaseId(7), LeaseId(NOON_MICROS)] {
+        let mut machine = restart_from(&state(old), RestoredLeases::Keep, NOON_MICROS);
         let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);
         assert!(new != old && machine.service().leases().eq([new]));
         assert_eq!(machine.service().next_expiry(), Some(end));
@@ -152,7 +155,7 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
         apply(&mut machine, &BatchBuilder::default().finish(Stamp::without_leader(end)));
         assert_eq!((machine.service().get(b"b"), machine.service().len()), (None, 1));
     }
-    let machine = restart_from(&state(LeaseId(7)), RestoredLeases::Drop, NOON);
+    let machine = restart_from(&state(LeaseId(7)), RestoredLeases::Drop, NOON_MICROS);
     assert_eq!((machine.service().len(), machine.service().next_expiry()), (1, None));
 }
 
@@ -163,10 +166,10 @@ fn snapshots_hold_the_state_before_and_after_the_start() {
     for _ in 0..2 {
         let before = machine.clone();
         let snapshotter = Snapshotter::begin(&mut machine, &history);
-        apply(&mut machine, &Batch::start(NOON * 1000));
+        apply(&mut machine, &Batch::start(NOON_MICROS * 1000));
         run(&mut machine, &[Operation::put(b"a", b"2")]);
         let mut restorer = Restorer::begin(&before, &configuration());
-        restorer.take(&stream(snapshotter, &mut machine)).unwrap();
+        restorer.feed(&finish_snapshot(snapshotter, &mut machine)).unwrap();
         let (restored, _) = restorer.finish(before.applied(), before.state_hash()).unwrap();
         assert_eq!((restored.origin(), restored.service()), (before.origin(), before.service()));
     }
@@ -178,22 +181,22 @@ fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
     let delete = Operation::Delete { keys: Keys::One(b"c"), limit: 1, previous: true };
     run(&mut machine, &[Operation::put(b"c", b"secret"), delete, Operation::put(b"a", b"now")]);
     let snapshotter = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
-    let whole = stream(snapshotter, &mut machine);
+    let whole = finish_snapshot(snapshotter, &mut machine);
     let secrets = |bytes: &[u8]| bytes.windows(6).filter(|window| window == b"secret").count();
     assert_eq!(secrets(&whole), 2, "in a reply and in the history");
     for size in [1, 7, whole.len()] {
         let mut filter = BackupFilter::default();
-        let backup: Vec<u8> = whole.chunks(size).flat_map(|block| filter.take(block).unwrap()).collect();
+        let backup: Vec<u8> = whole.chunks(size).flat_map(|block| filter.feed(block).unwrap()).collect();
         assert_eq!((secrets(&backup), filter.finish()), (0, Ok([0; 4])));
         let mut restorer = Restorer::begin(&machine, &configuration());
-        restorer.take(&backup).unwrap();
+        restorer.feed(&backup).unwrap();
         let restored = restorer.finish_backup(machine.applied()).unwrap();
         assert_eq!(
-            restart_from(&restored, RestoredLeases::Keep, NOON),
-            restart_from(&machine, RestoredLeases::Keep, NOON)
+            restart_from(&restored, RestoredLeases::Keep, NOON_MICROS),
+            restart_from(&machine, RestoredLeases::Keep, NOON_MICROS)
         );
     }
     let mut filter = BackupFilter::default();
-    filter.take(&whole[..whole.len() - 1]).unwrap();
-    assert!(filter.finish().is_err() && BackupFilter::default().take(&[0xff; 4]).is_err());
+    filter.feed(&whole[..whole.len() - 1]).unwrap();
+    assert!(filter.finish().is_err() && BackupFilter::default().feed(&[0xff; 4]).is_err());
 }

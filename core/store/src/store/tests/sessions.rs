@@ -34,16 +34,16 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let read = "get long; get long";
     let line =
         |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;
-    let (held, failed) = (line("version(long) = 1"), line("version(long) = 0"));
+    let (succeeding, failing) = (line("version(long) = 1"), line("version(long) = 0"));
     for sequence in 2..40 {
-        let payload = if sequence % 2 == 0 { &held } else { &failed };
+        let payload = if sequence % 2 == 0 { &succeeding } else { &failing };
         let CommandResult::Reply { revision, payload: reply, first: true } =
             apply(&mut machine, request(sequence, payload))
         else {
             panic!("the first attempt must be executed")
         };
         let again = apply(&mut machine, request(sequence, payload));
-        let brief = crate::Reply::Brief(crate::Brief::Done { held: sequence % 2 == 0 });
+        let brief = crate::Reply::Brief(crate::BriefReply::Done { succeeded: sequence % 2 == 0 });
         let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
             panic!("{again:?}")
         };
@@ -54,5 +54,5 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
             assert_eq!(crate::Reply::decode(&reply_again), Ok(brief), "{sequence}");
         }
     }
-    assert_eq!(machine.service().get(b"n").unwrap().0, b"19", "each was executed once");
+    assert_eq!(machine.service().get(b"n").unwrap().0, b"19", "each increment was executed once");
 }

@@ -13,19 +13,19 @@ use rand_chacha::{
 };
 
 fn stamp(millis: u64) -> Stamp {
-    Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, since: Index::ZERO }
+    Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, base_index: Index::ZERO }
 }
 
 /// A state machine that is fed random batches.
-struct Load<S> {
+struct Workload<S> {
     machine: Machine<S>,
     history: ConfigurationHistory,
     rng: ChaCha8Rng,
     sessions: Vec<(SessionId, u64)>,
-    time: u64,
+    time_ms: u64,
 }
 
-impl<S: Service> Load<S> {
+impl<S: Service> Workload<S> {
     fn new(service: S, seed: u64) -> Self {
         let draft = ConfigurationDraft { session_ttl: Span::millis(500), ..ConfigurationDraft::default() };
         let configuration = Configuration::new(draft).unwrap();
@@ -34,43 +34,43 @@ impl<S: Service> Load<S> {
             history: ConfigurationHistory::new(configuration),
             rng: ChaCha8Rng::seed_from_u64(seed),
             sessions: vec![],
-            time: 0,
+            time_ms: 0,
         }
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         self.rng.next_u64() % limit
     }
 
     fn apply(&mut self) {
-        self.time += self.below(40);
+        self.time_ms += self.random_below(40);
         let mut builder = BatchBuilder::default();
-        for _ in 0..=self.below(3) {
+        for _ in 0..=self.random_below(3) {
             let command = self.command();
             builder.push(&command);
         }
-        self.apply_batch(&builder.finish(stamp(self.time)));
+        self.apply_batch(&builder.finish(stamp(self.time_ms)));
     }
 
     fn command(&mut self) -> Command {
-        if self.sessions.is_empty() || self.below(6) == 0 {
+        if self.sessions.is_empty() || self.random_below(6) == 0 {
             return Command::Register;
         }
-        let pick = self.below(self.sessions.len() as u64) as usize;
+        let pick = self.random_below(self.sessions.len() as u64) as usize;
         let (session, sequence) = self.sessions[pick];
-        if self.below(20) == 0 {
+        if self.random_below(20) == 0 {
             return Command::Close { session };
         }
         self.sessions[pick].1 += 1;
-        let key = vec![b'k'; 1 + self.below(30) as usize];
-        let value = vec![b'v'; self.below(90) as usize];
-        let payload = match self.below(4) {
+        let key = vec![b'k'; 1 + self.random_below(30) as usize];
+        let value = vec![b'v'; self.random_below(90) as usize];
+        let payload = match self.random_below(4) {
             0 => encode(&[Operation::delete(&key)]),
             1 => encode(&[Operation::get(&key)]),
             _ => encode(&[Operation::put(&key, &value)]),
         };
         // A client may acknowledge even requests that it has not sent.
-        let acked = Sequence(if self.below(50) == 0 { u64::MAX } else { self.below(sequence + 1) });
+        let acked = Sequence(if self.random_below(50) == 0 { u64::MAX } else { self.random_below(sequence + 1) });
         Command::Request { session, sequence: Sequence(sequence + 1), acked, payload: payload.unwrap() }
     }
 
@@ -88,7 +88,7 @@ impl<S: Service> Load<S> {
     fn snapshot(&mut self, size: usize, batches_per_block: u64) -> Vec<Vec<u8>> {
         let mut snapshot = Snapshotter::begin(&mut self.machine, &self.history);
         let mut blocks = vec![];
-        while !snapshot.is_over() {
+        while !snapshot.is_finished() {
             blocks.extend(snapshot.block(&mut self.machine, size, <[u8]>::to_vec));
             (0..batches_per_block).for_each(|_| self.apply());
         }
@@ -98,35 +98,35 @@ impl<S: Service> Load<S> {
 
     fn restore(&self, blocks: &[Vec<u8>]) -> Result<Restorer<S>, SnapshotError> {
         let mut restorer = Restorer::begin(&self.machine, self.history.latest());
-        blocks.iter().try_for_each(|block| restorer.take(block)).map(|()| restorer)
+        blocks.iter().try_for_each(|block| restorer.feed(block)).map(|()| restorer)
     }
 }
 
 #[test]
 fn incremental_snapshot_under_load_equals_atomic_snapshot() {
     for seed in 0..60 {
-        let mut load = Load::new(Store::default(), seed);
-        (0..seed * 2).for_each(|_| load.apply());
-        let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-        let at_once = load.snapshot(1 << 20, 0).concat();
-        let original = load.machine.clone();
-        let size = 32 + load.below(200) as usize;
-        let batches_per_block = load.below(4);
-        let blocks = load.snapshot(size, batches_per_block);
+        let mut workload = Workload::new(Store::default(), seed);
+        (0..seed * 2).for_each(|_| workload.apply());
+        let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+        let at_once = workload.snapshot(1 << 20, 0).concat();
+        let original = workload.machine.clone();
+        let size = 32 + workload.random_below(200) as usize;
+        let batches_per_block = workload.random_below(4);
+        let blocks = workload.snapshot(size, batches_per_block);
         assert_eq!(blocks.concat(), at_once, "seed {seed}");
 
-        let (mut restored, history) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
-        assert_eq!(history, load.history);
+        let (mut restored, history) = workload.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
+        assert_eq!(history, workload.history);
         assert_eq!(restored.state_hash(), original.state_hash(), "seed {seed}");
         // The restored machine has the same sessions, with the same replies and the same expiry.
         let mut original = original;
-        let mut replay = Load { sessions: load.sessions.clone(), ..Load::new(Store::default(), !seed) };
-        replay.time = load.time;
+        let mut replay = Workload { sessions: workload.sessions.clone(), ..Workload::new(Store::default(), !seed) };
+        replay.time_ms = workload.time_ms;
         for _ in 0..30 {
             let mut builder = BatchBuilder::default();
             (0..3).for_each(|_| builder.push(&replay.command()));
-            replay.time += replay.below(60);
-            let batch = builder.finish(stamp(replay.time));
+            replay.time_ms += replay.random_below(60);
+            let batch = builder.finish(stamp(replay.time_ms));
             let index = original.applied().next();
             let (mut original_answers, mut restored_answers) = (vec![], vec![]);
             original.apply(index, &batch, &mut vec![], &mut original_answers);
@@ -139,33 +139,33 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
 
 #[test]
 fn aborted_snapshot_leaves_no_state() {
-    let mut load = Load::new(Store::default(), 7);
-    (0..50).for_each(|_| load.apply());
-    let before = load.machine.clone();
-    let mut snapshot = Snapshotter::begin(&mut load.machine, &load.history);
-    assert!(snapshot.block(&mut load.machine, 64, |_| ()).is_some());
-    load.machine.snapshot_end();
-    assert_eq!(load.machine, before);
+    let mut workload = Workload::new(Store::default(), 7);
+    (0..50).for_each(|_| workload.apply());
+    let before = workload.machine.clone();
+    let mut snapshot = Snapshotter::begin(&mut workload.machine, &workload.history);
+    assert!(snapshot.block(&mut workload.machine, 64, |_| ()).is_some());
+    workload.machine.snapshot_end();
+    assert_eq!(workload.machine, before);
 }
 
 #[test]
 fn a_service_without_state_has_a_snapshot_too() {
-    let mut load = Load::new((), 1);
-    (0..10).for_each(|_| load.apply());
-    let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-    let blocks = load.snapshot(100, 1);
-    let (restored, _) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
+    let mut workload = Workload::new((), 1);
+    (0..10).for_each(|_| workload.apply());
+    let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+    let blocks = workload.snapshot(100, 1);
+    let (restored, _) = workload.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
     assert_eq!(restored.state_hash(), state_hash);
 }
 
 #[test]
 fn corrupt_snapshot_stream_is_rejected() {
-    let mut load = Load::new(Store::default(), 3);
-    (0..60).for_each(|_| load.apply());
-    let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
-    let whole = load.snapshot(1 << 20, 0).concat();
+    let mut workload = Workload::new(Store::default(), 3);
+    (0..60).for_each(|_| workload.apply());
+    let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
+    let whole = workload.snapshot(1 << 20, 0).concat();
     let is_accepted = |bytes: &[u8]| {
-        let restorer = load.restore(&[bytes.to_vec()]);
+        let restorer = workload.restore(&[bytes.to_vec()]);
         restorer.and_then(|restorer| restorer.finish(index, state_hash)).is_ok()
     };
     assert!(is_accepted(&whole));

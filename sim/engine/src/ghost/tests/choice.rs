@@ -7,8 +7,8 @@ fn detects_two_batches_in_one_view_and_index() {
     for (number, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(view(1, N0), 1, 1);
-        test.accept(view(1, N0), 1, number, 0);
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Proposal, "1.n0 stands for") }
+        test.sends_accept(view(1, N0), 1, number, 0);
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Proposal, "1.n0 proposes") }
     }
 }
 
@@ -122,7 +122,7 @@ fn detects_second_client_batch_at_an_index() {
         test.elect(N1, N2, 2, Vec::new());
         let view = super::view(2, N1);
         test.sends(N1, PeerMessage::Delegate { view, index, batch: second, commit_index });
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Exclusivity, "it has carried") }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Exclusivity, "earlier it was") }
     }
 }
 
@@ -176,9 +176,9 @@ fn detects_conflict_with_batch_that_may_still_be_chosen() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
         test.stores(N0, old, 1, 1);
-        test.identity(N2, new, 1);
+        test.stores_identity(N2, new, 1);
         if promised {
-            test.identity(N1, new, 1);
+            test.stores_identity(N1, new, 1);
         }
         test.note(N2, Note::Proposed { view: new, index: Index(1), digest: digest(number), recovered: true });
         if valid {
@@ -207,14 +207,14 @@ fn detects_unconfirmed_leader_read() {
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.sends(N1, ack(view));
-        test.ghost.received_request(N0, connection, &read);
+        test.ghost.on_request(N0, connection, &read);
         if let Some(followed) = followed {
             test.sends(N1, ack(followed));
         }
         if restarts {
             test.opens(N0, view, 2);
         }
-        test.ghost.replied(test.now, N0, connection, &answer(tag));
+        test.ghost.on_reply(test.now, N0, connection, &answer(tag));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "") }
     }
 }
@@ -226,13 +226,13 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
-        test.ghost.received_request(N0, connection, &read);
+        test.ghost.on_request(N0, connection, &read);
         if valid {
             let view = view(1, N0);
             test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         }
         test.elect(N0, N1, 2, Vec::new());
-        test.ghost.replied(test.now, N0, connection, &answer);
+        test.ghost.on_reply(test.now, N0, connection, &answer);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} followed") }
     }
 }
@@ -254,12 +254,12 @@ fn detects_unconfirmed_read_index() {
     ] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.sends(N1, ack());
-        test.ghost.received_request(N2, connection, &read);
+        test.ghost.on_request(N2, connection, &read);
         if followed {
             test.sends(N1, ack());
         }
-        test.ghost.sent(test.now, sender, NodeSet::only(N2), &index(reported));
-        test.ghost.replied(test.now, N2, connection, &answer);
+        test.ghost.on_send(test.now, sender, NodeSet::only(N2), &index(reported));
+        test.ghost.on_reply(test.now, N2, connection, &answer);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "") }
     }
 }
@@ -277,7 +277,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     // whether n2 has executed as much as n0, and the expected violation.
     for (before, after, executes, violation) in [
         (None, Some((N1, 1)), true, None),
-        (Some((N1, 1)), None, true, Some("only {n2} told")),
+        (Some((N1, 1)), None, true, Some("only {n2} reported")),
         (None, Some((N1, 0)), true, Some("it has accepted 1 durably")),
         (None, Some((N1, 1)), false, Some("from the state after 0; 1 was executed when it arrived")),
     ] {
@@ -286,16 +286,16 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         test.applies(N0, 1, 1, Span::ZERO, 0);
         let report = |test: &mut Fixture, sender: Option<(NodeId, u64)>| {
             if let Some((node, high)) = sender {
-                test.ghost.sent(test.now, node, NodeSet::only(N2), &reported(high));
+                test.ghost.on_send(test.now, node, NodeSet::only(N2), &reported(high));
             }
         };
         report(&mut test, before);
-        test.ghost.received_request(N2, connection, &read);
+        test.ghost.on_request(N2, connection, &read);
         report(&mut test, after);
         if executes {
             test.applies(N2, 1, 1, Span::ZERO, 0);
         }
-        test.ghost.replied(test.now, N2, connection, &answer);
+        test.ghost.on_reply(test.now, N2, connection, &answer);
         match violation {
             None => test.assert_ok(),
             Some(words) => test.assert_violation(Oracle::Read, words),
@@ -312,14 +312,14 @@ fn refused_retry_keeps_the_original_read_pending() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     for (answers, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
-        test.ghost.received_request(N0, connection, &read);
+        test.ghost.on_request(N0, connection, &read);
         test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
-        test.ghost.received_request(N0, connection, &read);
-        test.ghost.replied(test.now, N0, connection, &refused);
+        test.ghost.on_request(N0, connection, &read);
+        test.ghost.on_reply(test.now, N0, connection, &refused);
         for _ in 0..answers {
-            test.ghost.replied(test.now, N0, connection, &answer);
+            test.ghost.on_reply(test.now, N0, connection, &answer);
         }
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "nobody asked") }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "nobody sent") }
     }
 }
 
@@ -354,7 +354,7 @@ fn detects_proposal_beyond_the_window() {
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
     test.stores(N1, view(1, N0), u64::MAX, 1);
-    test.assert_violation(Oracle::Window, "is named");
+    test.assert_violation(Oracle::Window, "is used while");
 }
 
 #[test]
@@ -417,10 +417,10 @@ fn log_time_jump_is_bounded_by_clock_jump() {
         test.chooses(1, 1);
         test.applies(N0, 1, 1, Span::millis(100), 0);
         test.now = test.now + Span::secs(1);
-        test.ghost.jumped(Span::secs(4));
+        test.ghost.on_clock_jump(Span::secs(4));
         test.chooses(2, 2);
         test.applies(N0, 2, 2, Span::millis(log_time), 0);
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "that leapt by 4s") }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "that jumped by 4s") }
     }
 }
 
@@ -432,7 +432,7 @@ fn detects_lease_read_after_earliest_expiry() {
         test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         test.now = test.now + Span::micros(micros);
         test.note(N0, Note::LeaseRead { index: Index(0) });
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} are sure to be bound") }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} are certain to honour it") }
     }
 }
 
@@ -450,17 +450,17 @@ fn each_stamp_is_at_most_one_step_above_the_previous_one() {
         next.chooses(1, 100);
         next.applies(N0, 1, 100, Span::millis(100), 0);
         next.note(N1, Note::Promised { view: second });
-        next.identity(N1, second, 1);
+        next.stores_identity(N1, second, 1);
         next.note(N1, Note::WindowOpened { view: second, commit_index: Index(1) });
         for (mut test, view) in [(test, view(1, N0)), (next, second)] {
-            test.accept(view, 2, stamp, 0);
+            test.sends_accept(view, 2, stamp, 0);
             if valid {
                 test.assert_ok()
             } else {
                 test.assert_violation(Oracle::LogTime, "is stamped")
             }
             // A repeated message does not count as a newer stamp.
-            test.accept(view, 2, stamp, 0);
+            test.sends_accept(view, 2, stamp, 0);
         }
     }
 }
@@ -501,6 +501,6 @@ fn detects_oversized_batch_and_message_to_self() {
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
     let ack = PeerMessage::HeartbeatAck { view: view(1, N0), round: 1, incomplete_until: None, checkpoint: None };
-    test.ghost.sent(test.now, N0, NodeSet::only(N0), &ack);
+    test.ghost.on_send(test.now, N0, NodeSet::only(N0), &ack);
     assert_eq!(test.ghost.violation().map(|violation| violation.oracle), Some(Oracle::Bounds));
 }

@@ -23,7 +23,7 @@ fn detects_message_sent_before_promise_is_durable() {
             let mut test = Fixture::new(QuorumSpec::Majority);
             test.note(N1, Note::Promised { view: higher });
             if valid {
-                test.identity(N1, higher, 1);
+                test.stores_identity(N1, higher, 1);
             }
             test.sends(N1, message.clone());
             if valid {
@@ -46,7 +46,7 @@ fn detects_promise_regression_in_memory_and_after_restart() {
     }
     for (promised, incarnation, text) in [(high, 2, ""), (low, 2, "2.n0 was durable"), (high, 1, "incarnation 1")] {
         let mut test = Fixture::new(QuorumSpec::Majority);
-        test.identity(N1, high, 1);
+        test.stores_identity(N1, high, 1);
         test.opens(N1, promised, incarnation);
         if text.is_empty() { test.assert_ok() } else { test.assert_violation(Oracle::Promise, text) }
     }
@@ -57,7 +57,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
     for (durable, valid) in [(2, true), (1, false)] {
         let mut test = Fixture::new(QuorumSpec::Majority);
         test.opens(N1, View::ZERO, 2);
-        test.identity(N1, View::ZERO, durable);
+        test.stores_identity(N1, View::ZERO, durable);
         let (nonce, incarnation) = (DiskNonce(1), Incarnation(2));
         let hello = Hello {
             levels: (1, 1),
@@ -70,7 +70,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
             answer: true,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "speaks as incarnation 2") }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "sends as incarnation 2") }
     }
 }
 
@@ -85,15 +85,11 @@ fn detects_new_acceptance_below_a_sent_promise() {
             test.stores(N1, old, 1, 1);
         }
         test.note(N1, Note::Promised { view: new });
-        test.identity(N1, new, 1);
+        test.stores_identity(N1, new, 1);
         test.promises(N1, new, if valid { before } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
         test.stores(N1, old, 1, 1);
-        if valid {
-            test.assert_ok()
-        } else {
-            test.assert_violation(Oracle::Acceptance, "after it has vouched for 2.n2")
-        }
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "after it has promised 2.n2") }
     }
 }
 
@@ -128,7 +124,7 @@ fn acceptance_from_another_view_counts_only_once_chosen() {
         if valid {
             test.stores(N0, old, 1, 1);
         }
-        test.identity(N1, new, 1);
+        test.stores_identity(N1, new, 1);
         test.acknowledges(N1, new, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "acknowledges") }
     }
@@ -151,7 +147,7 @@ fn detects_promise_that_omits_an_acceptance() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
         test.stores(N1, old, 1, 1);
-        test.identity(N1, new, 1);
+        test.stores_identity(N1, new, 1);
         test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss, ..promise(new, entries.clone()) })));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "accepted") }
     }
@@ -183,7 +179,7 @@ fn promise_must_report_only_earlier_commits() {
         if !recorded_before {
             test.durable(N2, record);
         }
-        test.identity(N2, new, 1);
+        test.stores_identity(N2, new, 1);
         test.promises(N2, new, Vec::new());
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
     }
@@ -205,7 +201,7 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
             test.durable(N2, record);
         }
         test.note(N2, Note::Promised { view: next });
-        test.identity(N2, made, 1);
+        test.stores_identity(N2, made, 1);
         test.promises(N2, made, Vec::new());
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
     }
@@ -227,7 +223,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
     let restart = |test: &mut Fixture| {
         let recovered = recovered_state(identity(N1, view(1, N0), 1), Index(1), Vec::new());
-        test.ghost.restarted(test.now, N1, &recovered);
+        test.ghost.on_restart(test.now, N1, &recovered);
     };
     let mut valid = prepare();
     valid.durable(N1, snapshot(77));
@@ -241,7 +237,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
 
     let mut missing = prepare();
     restart(&mut missing);
-    missing.assert_violation(Oracle::Durability, "n1 recovers what is compacted up to 1");
+    missing.assert_violation(Oracle::Durability, "n1 recovers a log compacted up to 1");
 
     let mut wrong = prepare();
     wrong.durable(N1, snapshot(78));
@@ -250,7 +246,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     let installed = Note::Installed { index: Index(1), state_hash: 77 };
     let mut early = prepare();
     early.note(N1, installed.clone());
-    early.assert_violation(Oracle::Durability, "n1 installs what is compacted up to 1");
+    early.assert_violation(Oracle::Durability, "n1 installs a log compacted up to 1");
 
     let mut regressed = prepare();
     regressed.durable(N0, snapshot(77));
@@ -261,7 +257,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
 #[test]
 fn restart_must_recover_durable_records() {
     let (old, new) = (view(1, N0), view(2, N0));
-    let held = |accepted: Option<(View, u64)>, committed| RecoveredEntry {
+    let stored = |accepted: Option<(View, u64)>, committed| RecoveredEntry {
         index: Index(1),
         accepted: accepted.map(|(view, number)| (view, batch(number))),
         committed,
@@ -269,11 +265,11 @@ fn restart_must_recover_durable_records() {
         certain: true,
     };
     let cases = [
-        (false, vec![held(Some((old, 1)), false)], true),
-        (false, vec![held(Some((new, 1)), false)], true),
+        (false, vec![stored(Some((old, 1)), false)], true),
+        (false, vec![stored(Some((new, 1)), false)], true),
         (false, vec![], false),
-        (true, vec![held(Some((old, 1)), true)], true),
-        (true, vec![held(Some((old, 1)), false)], false),
+        (true, vec![stored(Some((old, 1)), true)], true),
+        (true, vec![stored(Some((old, 1)), false)], false),
     ];
     for (committed, entries, valid) in cases {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -283,7 +279,7 @@ fn restart_must_recover_durable_records() {
         }
         let identity = identity(N1, old, 1);
         let recovered = recovered_state(identity, Index::ZERO, entries);
-        test.ghost.restarted(test.now, N1, &recovered);
+        test.ghost.on_restart(test.now, N1, &recovered);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "n1 recovers 1") }
     }
 }
@@ -296,7 +292,7 @@ fn with_incomplete_log() -> Fixture {
     test.stores(N1, view(1, N0), 2, 2);
     let (incarnation, promised) = (Incarnation(2), view(1, N0));
     test.note(N1, Note::Opened { incarnation, promised, unknown: 0, loss: true });
-    test.identity(N1, promised, 2);
+    test.stores_identity(N1, promised, 2);
     test
 }
 
@@ -347,9 +343,9 @@ fn detects_read_after_snapshot_loss() {
         test.note(N0, Note::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
             let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });
-            test.ghost.received_request(node, ConnectionId(1), &stale);
+            test.ghost.on_request(node, ConnectionId(1), &stale);
             let response = ClientResponse::Read { tag: 1, revision: Revision(0), payload: "".into() };
-            test.ghost.replied(test.now, node, ConnectionId(1), &response);
+            test.ghost.on_reply(test.now, node, ConnectionId(1), &response);
         }
         if lost {
             test.assert_violation(Oracle::Read, "n1 answers a read after 0; it has lost its state up to 1")

@@ -1,7 +1,7 @@
 //! Tests of the rules about changes of the configuration.
 
 use super::*;
-use iosdb_core::{Addresses, Change, journal::Entered};
+use iosdb_core::{Addresses, Change, journal::EnteredEpoch};
 
 fn disks() -> Vec<DiskNonce> {
     (0..3).map(DiskNonce).collect()
@@ -14,12 +14,12 @@ fn after_change() -> (Fixture, ConfigurationDraft) {
 
 fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let genesis = test.ghost.log.epochs().of(Epoch::ZERO).unwrap().draft.clone();
+    let genesis = test.ghost.log.epochs().range_of(Epoch::ZERO).unwrap().draft.clone();
     let draft = ConfigurationDraft { window: 1, ..genesis };
     let mut change = Change { disks: disks(), ..Change::of_settings(Epoch(1), draft) };
     edit(&mut change);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: false });
-    test.ghost.received_request(N0, ConnectionId(0), &request);
+    test.ghost.on_request(N0, ConnectionId(0), &request);
     let (view, index, digest) = (view(1, N0), Index(1), Batch::change(&change).digest());
     test.note(N0, Note::Proposed { view, index, digest, recovered: false });
     for node in [N0, N1] {
@@ -39,13 +39,13 @@ fn member_leaves_only_after_removal_takes_effect() {
             change.disks.pop();
             change.addresses = vec![Addresses::default(); 2];
         });
-        test.ghost.leaves(test.now, node, Epoch(1));
+        test.ghost.on_leave(test.now, node, Epoch(1));
         test.assert_violation(Oracle::Epoch, text);
     }
 }
 
 fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationDraft) {
-    let entered = Some(Box::new(Entered { first: Index(3), draft, disks: disks(), is_removed: false }));
+    let entered = Some(Box::new(EnteredEpoch { first: Index(3), draft, disks: disks(), is_removed: false }));
     let promised = View::first_of(Epoch(1));
     test.durable(node, Fact::Identity(Identity { entered, ..identity(node, promised, 1) }));
 }
@@ -76,7 +76,7 @@ fn detects_acceptance_outside_its_epoch() {
     for (view, index, text) in [
         (view(1, N0), 3, "3 is proposed in epoch 0, which decides only 1 to 2"),
         (later(1), 2, "2 is proposed in epoch 1, which decides only 3 to its end"),
-        (later(2), 3, "epoch 2 is named, and no change to it is chosen"),
+        (later(2), 3, "epoch 2 is used, but no change to it is chosen"),
         (later(1), 3, "n0 accepts 3 in 1:1.n0, and has durably entered only epoch 0"),
     ] {
         let (mut test, _) = after_change();
@@ -88,7 +88,7 @@ fn detects_acceptance_outside_its_epoch() {
 /// n2 starts with an empty disk that replaces its original disk.
 fn with_replaced_disk() -> Fixture {
     let (mut test, _) = after_change();
-    test.ghost.joins(N2);
+    test.ghost.on_disk_replaced(N2);
     test.opens(N2, View::ZERO, 1);
     let (nonce, incarnation) = (DiskNonce(7), Incarnation(0));
     let (levels, bootstrapped, complete) = ((1, 1), None, true);
@@ -99,7 +99,7 @@ fn with_replaced_disk() -> Fixture {
 }
 
 #[test]
-fn a_disk_votes_only_in_an_epoch_that_names_it() {
+fn a_disk_votes_only_in_an_epoch_that_lists_it() {
     let later = View { round: View::first_of(Epoch(1)).round + 1, node: N0 };
     for view in [view(1, N0), later] {
         let mut test = with_replaced_disk();
@@ -121,7 +121,7 @@ fn replacement_disk_inherits_no_acceptances() {
     let mut test = Fixture::with_leader(N0, N2, 1);
     test.proposes(view(1, N0), 1, 1);
     test.stores(N2, view(1, N0), 1, 1);
-    test.ghost.joins(N2);
+    test.ghost.on_disk_replaced(N2);
     test.acknowledges(N2, view(1, N0), 1, 1);
     test.assert_violation(Oracle::Durability, "n2 acknowledges");
 }
@@ -142,11 +142,11 @@ fn replacement_disk_must_not_reuse_request_numbers() {
     let asks =
         |test: &mut Fixture, number| test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number) });
     asks(&mut test, 7);
-    test.ghost.joins(N2);
+    test.ghost.on_disk_replaced(N2);
     asks(&mut test, 8);
     test.assert_ok();
     asks(&mut test, 7);
-    test.assert_violation(Oracle::Epoch, "n2 asks question 7; a disk that it replaces has asked up to 7");
+    test.assert_violation(Oracle::Epoch, "n2 sends request 7; a disk that it replaces has used up to 7");
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
     // Only n0 and n1 hold the last entry of the epoch.
     for (reader, is_confirmed) in [(N2, true), (N1, false)] {
         let (mut test, _) = after_change();
-        test.ghost.received_request(
+        test.ghost.on_request(
             reader,
             ConnectionId(0),
             &ClientRequest::new(1, Body::Read { mode: ReadMode::Participant, payload: "".into() }),
@@ -176,7 +176,7 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
         let (nonce, commit_index) = ((Incarnation(1), 1), Index::ZERO);
         test.sends(N0, PeerMessage::HighWater { nonce, high: Index(2), commit_index, view: view(1, N0) });
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-        test.ghost.replied(test.now, reader, ConnectionId(0), &answer);
+        test.ghost.on_reply(test.now, reader, ConnectionId(0), &answer);
         if is_confirmed {
             test.assert_ok()
         } else {

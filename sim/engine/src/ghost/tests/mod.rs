@@ -37,7 +37,7 @@ fn digest(number: u64) -> Digest {
     batch(number).digest()
 }
 
-/// A ghost of three members with majority quorums and a window of two.
+/// A ghost of three members with a window of two.
 struct Fixture {
     ghost: Ghost,
     now: Time,
@@ -65,7 +65,7 @@ impl Fixture {
         };
         for node in [N0, N1, N2] {
             test.opens(node, View::ZERO, 1);
-            test.identity(node, View::ZERO, 1);
+            test.stores_identity(node, View::ZERO, 1);
         }
         test
     }
@@ -80,30 +80,30 @@ impl Fixture {
     fn elect(&mut self, leader: NodeId, follower: NodeId, round: u64, reported: Vec<PromiseEntry>) {
         let view = view(round, leader);
         self.note(leader, Note::Promised { view });
-        self.identity(leader, view, 1);
+        self.stores_identity(leader, view, 1);
         self.note(leader, Note::Candidate { view });
         self.sends(leader, PeerMessage::Prepare { view, from: Index(1) });
         self.note(follower, Note::Promised { view });
-        self.identity(follower, view, 1);
+        self.stores_identity(follower, view, 1);
         self.promises(follower, view, reported);
         self.note(leader, Note::Leading { view, recovered: Index::ZERO });
         self.note(leader, Note::WindowOpened { view, commit_index: Index::ZERO });
     }
 
     fn note(&mut self, node: NodeId, note: Note) {
-        self.ghost.note(self.now, node, &note);
+        self.ghost.on_note(self.now, node, &note);
     }
 
     fn sends(&mut self, node: NodeId, message: PeerMessage) {
         let others = [N0, N1, N2].into_iter().filter(|other| *other != node).collect();
-        self.ghost.sent(self.now, node, others, &message);
+        self.ghost.on_send(self.now, node, others, &message);
     }
 
     fn durable(&mut self, node: NodeId, fact: Fact) {
-        self.ghost.durable(self.now, node, &fact);
+        self.ghost.on_durable(self.now, node, &fact);
     }
 
-    fn identity(&mut self, node: NodeId, promised: View, incarnation: u64) {
+    fn stores_identity(&mut self, node: NodeId, promised: View, incarnation: u64) {
         self.durable(node, Fact::Identity(identity(node, promised, incarnation)));
     }
 
@@ -119,10 +119,10 @@ impl Fixture {
     fn proposes(&mut self, view: View, index: u64, number: u64) {
         let (index, digest) = (Index(index), digest(number));
         self.note(view.node, Note::Proposed { view, index, digest, recovered: false });
-        self.accept(view, index.0, number, 0);
+        self.sends_accept(view, index.0, number, 0);
     }
 
-    fn accept(&mut self, view: View, index: u64, number: u64, commit_index: u64) {
+    fn sends_accept(&mut self, view: View, index: u64, number: u64, commit_index: u64) {
         let (index, commit_index, batch) = (Index(index), Index(commit_index), batch(number));
         self.sends(view.node, PeerMessage::Accept { view, index, batch, commit_index, coordinator: view.node });
     }
@@ -162,7 +162,7 @@ impl Fixture {
     fn answers(&mut self, node: NodeId, sequence: u64, revision: u64) {
         let (sequence, revision) = (Sequence(sequence), Revision(revision));
         let response = ClientResponse::Written { session: SESSION, sequence, revision, payload: "ok".into() };
-        self.ghost.replied(self.now, node, ConnectionId(0), &response);
+        self.ghost.on_reply(self.now, node, ConnectionId(0), &response);
     }
 
     fn assert_ok(&self) {
@@ -213,7 +213,7 @@ fn correct_run_passes_and_exercises_every_oracle() {
     test.executes(N0, 1, 0, 1);
     test.applies(N0, 1, number, Span::millis(1), 7);
     test.answers(N0, 1, 1);
-    test.ghost.received_request(
+    test.ghost.on_request(
         N0,
         ConnectionId(0),
         &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
@@ -221,7 +221,7 @@ fn correct_run_passes_and_exercises_every_oracle() {
     test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1) });
     test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-    test.ghost.replied(test.now, N0, ConnectionId(0), &answer);
+    test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
     test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(number) });
     test.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
     let nonce = (Incarnation(1), 1);
@@ -235,7 +235,7 @@ fn correct_run_passes_and_exercises_every_oracle() {
     test.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
     test.assert_ok();
     let executed = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
-    assert_eq!(test.ghost.order(), [executed]);
+    assert_eq!(test.ghost.execution_order(), [executed]);
     assert_eq!(test.ghost.chosen_prefix(), Index(1));
     for (oracle, count) in test.ghost.checks().iter() {
         let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];

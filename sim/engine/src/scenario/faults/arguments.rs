@@ -54,27 +54,27 @@ impl Argument for Sides {
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         let Self { groups, .. } = self;
         check::require(groups.len() >= 2 && groups.iter().all(|group| !group.is_empty()), || {
-            "a partition names at least two groups, as in n0 n1 | n2".into()
+            "a partition needs at least two groups, as in n0 n1 | n2".into()
         })?;
         let mut ends: Vec<Endpoint> = groups.concat();
         ends.sort_unstable();
         if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(format!("{} is in two groups", duplicate[0]));
         }
-        ends.iter().try_for_each(|end| check::existing(scenario, *end))
+        ends.iter().try_for_each(|end| check::endpoint(scenario, *end))
     }
 }
 
 /// The component that is slow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Slow {
+pub enum Component {
     Disk,
     Links,
 }
 
-impl Keyword for Slow {
+impl Keyword for Component {
     const WHAT: &'static str = "part of a node";
-    const WORDS: &'static [(&'static str, Self)] = &[("disk", Slow::Disk), ("links", Slow::Links)];
+    const WORDS: &'static [(&'static str, Self)] = &[("disk", Component::Disk), ("links", Component::Links)];
 }
 
 /// Whether the word `blocked` is present.
@@ -149,8 +149,8 @@ pub struct Ppm(pub i32);
 
 impl Argument for Ppm {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
-        let text = rest.next("a rate error in millionths")?;
-        text.parse().map(Ppm).map_err(|_| format!("\"{text}\" is not a whole number of millionths"))
+        let text = rest.next("a rate error in ppm")?;
+        text.parse().map(Ppm).map_err(|_| format!("\"{text}\" is not a whole number of ppm"))
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,7 +6,7 @@ use crate::scenario::{
     argument::Argument,
     check,
     fields::Value,
-    parse::{Words, unknown},
+    parse::{Words, unknown_word},
 };
 use iosdb_core::{Configuration, Epoch, Setting, Span};
 use std::fmt;
@@ -48,7 +48,7 @@ impl Argument for Settings {
                     settings.level = Some(Value::read(value)?);
                     continue;
                 }
-                other => return Err(unknown("key", other, Self::KEYS)),
+                other => return Err(unknown_word("key", other, Self::KEYS)),
             });
         }
         Ok(settings)
@@ -71,13 +71,7 @@ impl Argument for Settings {
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         check::require(
             self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::NEWEST_LEVEL).contains(&level)),
-            || {
-                format!(
-                    "a change raises the level to {} at least and {} at most",
-                    iosdb_core::FIRST_LEVEL,
-                    iosdb_core::NEWEST_LEVEL
-                )
-            },
+            || format!("the level must be within {} to {}", iosdb_core::FIRST_LEVEL, iosdb_core::NEWEST_LEVEL),
         )?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())

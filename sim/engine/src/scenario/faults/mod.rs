@@ -8,14 +8,14 @@ mod arguments;
 mod changes;
 mod rules;
 
-pub use arguments::{Blocked, Damage, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Slow, Writes};
+pub use arguments::{Blocked, Component, Damage, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Writes};
 pub use changes::{Retry, Settings};
 
 use super::{
     ClientId, Endpoint, FaultDuration, Operation, Scenario, Target,
     argument::Argument,
     check, line,
-    parse::{Words, unknown},
+    parse::{Words, unknown_word},
 };
 use iosdb_core::{Index, NodeId, NodeSet, Span};
 use std::fmt;
@@ -82,27 +82,27 @@ faults! {
     /// Starts a node that is down. It has no effect on a running node.
     "restart" Restart { node: Target }
     /// The node processes no input. Messages and disk completions wait, and time continues.
-    "pause" Pause { node: Target, lasting: FaultDuration }
+    "pause" Pause { node: Target, fault_duration: FaultDuration }
     /// Ends a pause.
     "resume" Resume { node: Target }
 
     /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
-    "partition" Partition { sides: Sides, lasting: FaultDuration }
+    "partition" Partition { sides: Sides, fault_duration: FaultDuration }
     /// Cuts a node off from all other members and from clients, in both directions.
-    "isolate" Isolate { node: Target, lasting: FaultDuration }
+    "isolate" Isolate { node: Target, fault_duration: FaultDuration }
     /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
     /// graph) are written as lists of links.
-    "cut" Cut { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
+    "cut" Cut { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
     /// Messages on these links wait, including those already in flight, and arrive in order and all at once when the
     /// clog ends. Opening connections and detecting broken ones are not affected.
-    "clog" Clog { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
+    "clog" Clog { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
     /// Draws new message priorities. Requires `order priorities`.
     "rerank" Rerank {}
 
     /// Every disk operation, or every message from and to the node, takes this much longer.
-    "slow" SlowDown { node: Target, what: Slow, by: Span, lasting: FaultDuration }
+    "slow" SlowDown { node: Target, what: Component, by: Span, fault_duration: FaultDuration }
     /// The next disk operation that completes on the node fails with an I/O error. Its writes are readable, but no
     /// later sync makes them durable. The node stops itself; `restart_after` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
@@ -111,7 +111,7 @@ faults! {
     ///
     /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
-    "full" FillDisk { node: Target, blocked: Blocked, lasting: FaultDuration }
+    "full" FillDisk { node: Target, blocked: Blocked, fault_duration: FaultDuration }
     /// Damages durable bytes of a node, within the fault budget. If the disk has no bytes of that kind, the
     /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
     /// index, a keyed random choice selects the record.
@@ -134,7 +134,7 @@ faults! {
     "skew" Skew { node: Target, ppm: Ppm }
 
     /// A client processes no input.
-    "pause cX" PauseClient { client: ClientId, lasting: FaultDuration }
+    "pause cX" PauseClient { client: ClientId, fault_duration: FaultDuration }
     /// All connections of a client break. It opens new ones and continues.
     "disconnect" Disconnect { client: ClientId }
     /// A client's process dies, and its pending operations end with an unknown outcome. A new process with a new
@@ -144,12 +144,12 @@ faults! {
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
-    "jump" Jump { node: Target, by: Shift, lasting: FaultDuration }
+    "jump" Jump { node: Target, by: Shift, fault_duration: FaultDuration }
 
     /// An operator queries the status of a node, and sends it requests that the node must refuse.
     "inspect" Inspect { node: Target }
     /// The node reports wrong hashes of its state, as if its memory were damaged.
-    "miscount" Miscount { node: Target, lasting: FaultDuration }
+    "miscount" Miscount { node: Target, fault_duration: FaultDuration }
     /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
     /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is
@@ -157,11 +157,11 @@ faults! {
     "change" Change { node: Target, settings: Settings }
     /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
     /// the fault, an operator asks the leader to promote the new disk to voter.
-    "replace" Replace { node: NodeId, lasting: FaultDuration }
+    "replace" Replace { node: NodeId, fault_duration: FaultDuration }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
     /// is requested. A change is requested only if the stable members would still contain a quorum of each phase.
-    "members" Members { nodes: NodeSet, lasting: FaultDuration }
+    "members" Members { nodes: NodeSet, fault_duration: FaultDuration }
     /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
     /// the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
@@ -170,7 +170,7 @@ faults! {
     /// it is the only client.
     "load" Load { writes: Writes }
     /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
-    "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: FaultDuration }
+    "narrow" Throttle { node: Target, what: Component, to: Rate, fault_duration: FaultDuration }
 }
 
 impl Action {
@@ -187,22 +187,22 @@ impl Action {
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
         let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
-        let name = found.ok_or_else(|| unknown("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
+        let name = found.ok_or_else(|| unknown_word("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
         if name.split_once(' ').is_some_and(|(_, object)| object == second) {
             rest.take(second);
         }
         read_fault(name, rest)
     }
 
-    /// Checks that everything the action refers to exists. `triggered` says whether its line waits for a protocol
+    /// Checks that everything the action refers to exists. `has_trigger` says whether its line waits for a protocol
     /// event.
-    pub(crate) fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
+    pub(crate) fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         if let Action::Client { client, operation } = self {
             check::client(scenario, *client)?;
             return check::verbs(operation);
         }
         let Some((_, arguments)) = self.parts() else { return Ok(()) };
-        arguments.iter().try_for_each(|argument| argument.check(scenario, triggered))?;
+        arguments.iter().try_for_each(|argument| argument.check(scenario, has_trigger))?;
         rules::check(self, scenario)
     }
 
@@ -212,8 +212,8 @@ impl Action {
     }
 
     /// How long the fault lasts, if it ends automatically.
-    pub(crate) fn lasting(&self) -> Option<FaultDuration> {
-        self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.lasting()))
+    pub(crate) fn fault_duration(&self) -> Option<FaultDuration> {
+        self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.fault_duration()))
     }
 }
 

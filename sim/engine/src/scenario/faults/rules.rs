@@ -26,11 +26,13 @@ impl Rot {
     fn check(&self) -> Result<(), String> {
         let Self { part, index, damage, .. } = self;
         check::require(*part != RotPart::Identity || index.is_none(), || "the identity has no index".into())?;
-        check::require(*part != RotPart::Snapshot || index.is_none(), || "there is one snapshot at most".into())?;
+        check::require(*part != RotPart::Snapshot || index.is_none(), || {
+            "a snapshot takes no index, because there is at most one".into()
+        })?;
         let segment = *part == RotPart::Segment;
-        check::require(!segment || index.is_none(), || "a segment holds many indexes".into())?;
+        check::require(!segment || index.is_none(), || "a segment takes no index, because it holds many".into())?;
         check::require(!segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
-            "all of a segment rots: whole, zero or unreadable".into()
+            "the damage to a segment must be whole, zero or unreadable".into()
         })
     }
 }
@@ -38,8 +40,8 @@ impl Rot {
 impl WipeDisk {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let node = self.node;
-        check::require(!scenario.core().contains(&node), || {
-            format!("{node} cannot recover from that, so it must not belong to the core (liveness core=...)")
+        check::require(!scenario.stable_members().contains(&node), || {
+            format!("{node} cannot recover from a wipe, so it must not belong to the core (liveness core=...)")
         })
     }
 }
@@ -56,8 +58,8 @@ impl Jump {
 impl Replace {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let node = self.node;
-        check::require(!scenario.core().contains(&node), || {
-            format!("{node} may wait for its vote for ever, so it must not belong to the core (liveness core=...)")
+        check::require(!scenario.stable_members().contains(&node), || {
+            format!("{node} may never become a voter again, so it must not belong to the core (liveness core=...)")
         })
     }
 }

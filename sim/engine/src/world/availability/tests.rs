@@ -26,7 +26,7 @@ fn statuses(world: &World) -> impl Iterator<Item = Status> {
     world.processes.iter().filter_map(|process| process.node.as_ref()).map(|node| node.status())
 }
 
-fn service(world: &mut World, id: NodeId) -> &mut MemberService {
+fn activity(world: &mut World, id: NodeId) -> &mut MemberActivity {
     &mut world.availability.members[usize::from(id.0)]
 }
 
@@ -37,12 +37,12 @@ const HEALTHY_SET_RULES: [Case; 4] = [
         world.check_leadership(now, &[]);
     }),
     ("has not followed its leader", |world, now, _, other| {
-        service(world, other).followed = Time::ZERO;
+        activity(world, other).last_followed_at = Time::ZERO;
         let others: Vec<Status> = statuses(world).filter(|status| status.node != other).collect();
         world.check_leadership(now, &others);
     }),
     ("but n0 has refused every Command", |world, now, _, _| {
-        service(world, NodeId(0)).refusals[0] = Some(RefusalStreak { first: Time::ZERO, last: now });
+        activity(world, NodeId(0)).refusals[0] = Some(RefusalStreak { first: Time::ZERO, last: now });
         world.availability.on_request(NodeId(0), OPERATOR, &REQUEST, now);
         let response = ClientResponse::Refused { request: RequestKey::Tag(9), refusal: Refusal::NotReady };
         world.check_answer(NodeId(0), OPERATOR, &response);

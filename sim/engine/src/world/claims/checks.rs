@@ -8,7 +8,7 @@
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
 
-use super::{GUARDED, QUEUE};
+use super::{GUARDED_KEY, QUEUE_PREFIX};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::ClaimKind, world::World};
 use bytes::Bytes;
 use iosdb_core::Revision;
@@ -25,16 +25,16 @@ pub struct ClaimLog {
     holders: BTreeMap<u8, Holding>,
     last_token: Revision,
     /// The fencing token that was last written to the guarded key.
-    last_write: u64,
+    last_written_token: u64,
     /// The keys of the queue with their values, oldest first.
     queue: Vec<Leader>,
     /// Every state that the head of the queue has had.
     leaders: Vec<Option<Leader>>,
-    observers: BTreeMap<u8, Observed>,
+    observers: BTreeMap<u8, ObserverProgress>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Observed {
+struct ObserverProgress {
     /// The first index in `leaders` that the observer may still report.
     index: usize,
     has_reported: bool,
@@ -43,7 +43,14 @@ struct Observed {
 impl Default for ClaimLog {
     fn default() -> Self {
         let (holders, observers) = (BTreeMap::new(), BTreeMap::new());
-        Self { holders, last_token: Revision(0), last_write: 0, queue: Vec::new(), leaders: vec![None], observers }
+        Self {
+            holders,
+            last_token: Revision(0),
+            last_written_token: 0,
+            queue: Vec::new(),
+            leaders: vec![None],
+            observers,
+        }
     }
 }
 
@@ -55,7 +62,8 @@ impl ClaimLog {
     /// Registers a new process of an observing client. It must not report an earlier state than the client's previous
     /// process did.
     pub(super) fn begin_observing(&mut self, client_id: u8) {
-        self.observers.entry(client_id).or_insert(Observed { index: 0, has_reported: false }).has_reported = false;
+        self.observers.entry(client_id).or_insert(ObserverProgress { index: 0, has_reported: false }).has_reported =
+            false;
     }
 
     pub(super) fn has_stale_observer(&self) -> bool {
@@ -118,7 +126,7 @@ impl World {
     pub(super) fn check_released(&mut self, client_id: u8, fence: &Fence) {
         if self.claim_log.queue.iter().any(|entry| entry.fence == *fence) {
             let text =
-                format!("c{client_id} has released its claim, and the key with the token {} is left", fence.token);
+                format!("c{client_id} has released its claim, but the key with the token {} remains", fence.token);
             self.report_violation(Oracle::Lock, text);
         }
     }
@@ -134,10 +142,11 @@ impl World {
             None => "no leader".to_owned(),
         };
         let Some(skipped) = leaders[seen.index..].iter().position(|state| *state == leader) else {
-            let text = format!("c{client_id} observes {}, which was not so since its last report", describe());
+            let text =
+                format!("c{client_id} observes {}, a state that has not existed since its last report", describe());
             return self.report_violation(Oracle::Lock, text);
         };
-        *seen = Observed { index: seen.index + skipped, has_reported: true };
+        *seen = ObserverProgress { index: seen.index + skipped, has_reported: true };
         sometimes!(self.outcome, LeaderObserved, leader.is_some());
         self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
     }
@@ -146,14 +155,14 @@ impl World {
     pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
         let (now, key, written) =
             (self.now(), event.pair.key, parse_number(event.pair.value).filter(|_| !event.deleted));
-        if let Some(token) = written.filter(|_| key == GUARDED) {
-            let last = std::mem::replace(&mut self.claim_log.last_write, token);
+        if let Some(token) = written.filter(|_| key == GUARDED_KEY) {
+            let last = std::mem::replace(&mut self.claim_log.last_written_token, token);
             if token < last {
                 let text = format!("the write \"guarded = {token}\" takes effect after \"guarded = {last}\"");
                 self.report_violation(Oracle::Lock, text);
             }
         }
-        if !key.starts_with(QUEUE) {
+        if !key.starts_with(QUEUE_PREFIX) {
             return;
         }
         let replaced = self.claim_log.record(event).and_then(|value| parse_number(&value));
@@ -165,7 +174,7 @@ impl World {
         });
         if let Some((client_id, Holding { until, .. })) = holder {
             let claim_noun = claim_noun(self.scenario.workload.claim);
-            let text = format!("the key of c{client_id} is gone, and c{client_id} holds {claim_noun} until {until}");
+            let text = format!("the key of c{client_id} is gone, but c{client_id} holds {claim_noun} until {until}");
             self.report_violation(Oracle::Lock, text);
         }
     }

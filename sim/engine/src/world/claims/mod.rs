@@ -32,30 +32,30 @@ use iosdb_store::{
 };
 
 /// The name of the lock, election or semaphore.
-const NAME: &str = "lock";
+const CLAIM_NAME: &str = "lock";
 /// The key prefix of the queue of claims.
-const QUEUE: &[u8] = b"lock/";
+const QUEUE_PREFIX: &[u8] = b"lock/";
 /// The key that holders write.
-const GUARDED: &[u8] = b"guarded";
+const GUARDED_KEY: &[u8] = b"guarded";
 /// Each recipe numbers its operations and watches within a range of this size, and is identified by the first number of
 /// its range.
-const ID_RANGE: u64 = 1 << 20;
+const ID_RANGE_SIZE: u64 = 1 << 20;
 /// The start of the first range, which belongs to a client's observer. The ranges of the client's claims follow.
 const OBSERVER_ID: u64 = 1 << 40;
 /// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
-const WRITE_ID: u64 = ID_RANGE - 1;
+const WRITE_ID: u64 = ID_RANGE_SIZE - 1;
 /// The longest time to live of a claim's lease.
 pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
 /// of 1 %; the remainder is left for the error of the members' clocks.
-const SKEW: i64 = 9000;
+const CLIENT_SKEW_PPM: i64 = 9000;
 /// In a healed cluster, a waiter gives up after this many failed requests. Otherwise it might retry forever, because
 /// its lease may be shorter than a round trip.
 const FAILURES_MAX: u8 = 4;
 
 /// Whether this is one of the keys that only claims and their holders write.
 pub fn is_claim_key(key: &[u8]) -> bool {
-    key == GUARDED || key.starts_with(QUEUE)
+    key == GUARDED_KEY || key.starts_with(QUEUE_PREFIX)
 }
 
 /// The recipes of one client.
@@ -63,7 +63,7 @@ pub fn is_claim_key(key: &[u8]) -> bool {
 pub struct Recipes {
     claim: Option<SimClaim>,
     /// The number of claims begun, over all incarnations.
-    begun: u64,
+    claims_begun: u64,
     observer: Option<RunningRecipe<Observer>>,
 }
 
@@ -87,7 +87,7 @@ struct SimClaim {
     /// The claim's key and fencing token; `None` until the claim is first held.
     fence: Option<Fence>,
     /// When the claim ended, by the recipe's own clock.
-    ended: Option<Time>,
+    ended_at: Option<Time>,
     /// Requests that have failed since the cluster healed.
     failures: u8,
 }
@@ -129,10 +129,10 @@ impl World {
         let workload = &self.scenario.workload;
         let observes = workload.lockers > 0 && self.scenario.cluster.clients - client_id <= workload.observers;
         if client_id < workload.lockers {
-            self.claim_later(client_id);
+            self.schedule_claim(client_id);
         }
         if observes {
-            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(NAME.as_bytes()), 0));
+            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(CLAIM_NAME.as_bytes()), 0));
             self.claim_log.begin_observing(client_id);
             self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
@@ -148,9 +148,9 @@ impl World {
         &mut self.clients[usize::from(client_id)].recipes
     }
 
-    fn claim_later(&mut self, client_id: u8) {
-        self.recipes(client_id).begun += 1;
-        let rng_key = [u64::from(client_id), self.recipes(client_id).begun];
+    fn schedule_claim(&mut self, client_id: u8) {
+        self.recipes(client_id).claims_begun += 1;
+        let rng_key = [u64::from(client_id), self.recipes(client_id).claims_begun];
         let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
         self.schedule_claim_step(client_id, pause, ClaimStep::Begin);
     }
@@ -165,20 +165,20 @@ impl World {
     pub(super) fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (number, input) = match output {
             ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER_ID => {
-                let request = OperationId(operation.0 % ID_RANGE);
+                let request = OperationId(operation.0 % ID_RANGE_SIZE);
                 (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
             }
             ClientOutput::Events { watch, payload, .. } if watch.0 >= OBSERVER_ID => {
-                (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE), payload: payload.clone() })
+                (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE_SIZE), payload: payload.clone() })
             }
             ClientOutput::WatchEnded { watch, why } if watch.0 >= OBSERVER_ID => {
                 sometimes!(self.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
-                (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE) })
+                (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE_SIZE) })
             }
             _ => return false,
         };
-        if number % ID_RANGE != WRITE_ID {
-            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(number - number % ID_RANGE, input));
+        if number % ID_RANGE_SIZE != WRITE_ID {
+            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(number - number % ID_RANGE_SIZE, input));
         }
         true
     }
@@ -231,9 +231,9 @@ impl World {
 
     /// Creates the client's next claim and returns its id.
     fn new_claim(&mut self, client_id: u8) -> u64 {
-        let (begun, choose) = (self.recipes(client_id).begun, self.choose);
+        let (claims_begun, choose) = (self.recipes(client_id).claims_begun, self.choose);
         let workload = &self.scenario.workload;
-        let rng_key = [u64::from(client_id), begun, 1];
+        let rng_key = [u64::from(client_id), claims_begun, 1];
         let draw = |low: u64, high: u64, salt| {
             choose.span(
                 (Span::millis(low), Span::millis(high)),
@@ -247,18 +247,18 @@ impl World {
             ttl => (ttl, self.scenario.run),
         };
         let target = match workload.claim {
-            ClaimKind::Lock => Some(Target::lock(NAME)),
-            ClaimKind::Election => Some(Target::election(NAME, "0")),
-            ClaimKind::Semaphore(permits) => Some(Target::semaphore(NAME, permits.into())),
+            ClaimKind::Lock => Some(Target::lock(CLAIM_NAME)),
+            ClaimKind::Election => Some(Target::election(CLAIM_NAME, "0")),
+            ClaimKind::Semaphore(permits) => Some(Target::semaphore(CLAIM_NAME, permits.into())),
             ClaimKind::Lease => None,
         };
         let is_fast = choose.chance(250_000, Stream::Claim, &[rng_key[0]]);
-        let skew = i64::from(workload.claim_faults) * if is_fast { SKEW } else { -SKEW };
-        let give_up = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
-        let recipe = Claim::new(ClaimOptions { target, ttl, give_up }, choose.u64(Stream::Claim, &rng_key));
-        let (running, id) = (RunningRecipe::new(recipe, skew), OBSERVER_ID + begun * ID_RANGE);
+        let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
+        let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
+        let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
+        let (running, id) = (RunningRecipe::new(recipe, skew), OBSERVER_ID + claims_begun * ID_RANGE_SIZE);
         self.recipes(client_id).claim =
-            Some(SimClaim { running, id, ttl, hold_time, fence: None, ended: None, failures: 0 });
+            Some(SimClaim { running, id, ttl, hold_time, fence: None, ended_at: None, failures: 0 });
         id
     }
 
@@ -310,23 +310,24 @@ impl World {
         sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
-                self.hold(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
+                self.on_held(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
             Report::Ended(End::Failed(why)) => {
                 self.report_violation(Oracle::Lock, format!("a recipe of c{client_id} fails: {why}"));
             }
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
-                sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
+                sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
                 // A lost lease is checked only if the scenario sets its TTL. A random TTL might be shorter than any
                 // round trip.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
-                self.recipes(client_id).claim.as_mut().expect("observers are not released").ended = Some(clock.at(now));
+                self.recipes(client_id).claim.as_mut().expect("observers are not released").ended_at =
+                    Some(clock.at(now));
                 self.stop_holding(client_id);
             }
-            Report::Repeating { .. } => {
+            Report::Retrying { .. } => {
                 if let Some(claim) = self.recipes(client_id).claim.as_mut().filter(|claim| is_healed && claim.id == id)
                 {
                     claim.failures = claim.failures.saturating_add(1);
@@ -346,9 +347,9 @@ impl World {
     }
 
     /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
-    fn hold(&mut self, client_id: u8, id: u64, holding: Holding) {
+    fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
-        let (kind, compacts) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
+        let (kind, should_compact) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(client_id, holding) {
@@ -367,7 +368,7 @@ impl World {
                     ClaimStep::Write(fence),
                 );
             }
-            if compacts {
+            if should_compact {
                 self.schedule_claim_step(client_id, time_during_hold(&[id, salt, 0]), ClaimStep::Compact);
             }
             if kind == ClaimKind::Election {
@@ -389,12 +390,13 @@ impl World {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
         // A claim stops trying to revoke its lease one TTL after it has ended.
-        let is_revoked = is_answer && claim.ended.is_some_and(|ended| claim.running.clock.at(now) < ended + claim.ttl);
+        let is_revoked =
+            is_answer && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
             self.check_released(client_id, &fence);
         }
         if self.phase == Phase::Safety {
-            self.claim_later(client_id);
+            self.schedule_claim(client_id);
         }
     }
 
@@ -406,7 +408,7 @@ impl World {
 
     fn write_guarded(&mut self, client_id: u8, fence: &Fence) -> Option<ClientInput> {
         let token = fence.token.to_string();
-        let put = Operation::put(GUARDED, token.as_bytes());
+        let put = Operation::put(GUARDED_KEY, token.as_bytes());
         let fenced = Transaction::default().when(fence.compare()).then(put);
         let write = if self.scenario.workload.tokens { fenced.operation() } else { put };
         let input = self.submit_write(client_id, encode_list(&[write]).into())?;
@@ -444,7 +446,7 @@ impl World {
         let has_keys = |id: NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
             let store = node.and_then(|node| node.service().store());
-            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE)))
+            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX)))
         };
         if self.scenario.workload.lockers == 0 {
             None
@@ -454,8 +456,8 @@ impl World {
             Some("an observer has not reported the last change of the leader")
         } else {
             // If the leader is not a stable member, the stable members might never learn that a key is gone.
-            (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
-                .then_some("the key of a claim is left")
+            (!self.leader_may_be_cut_off() && self.budget.stable_members().iter().any(has_keys))
+                .then_some("the key of a claim has not been deleted")
         }
     }
 }

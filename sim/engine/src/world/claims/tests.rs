@@ -81,7 +81,7 @@ fn key_is_gone_after_an_acknowledged_release() {
 
 #[test]
 fn guarded_writes_and_proclaimed_values_never_go_back() {
-    for key in [GUARDED, b"lock/5"] {
+    for key in [GUARDED_KEY, b"lock/5"] {
         let written = |values: [&str; 2]| {
             violated(ClaimKind::Election, |world| {
                 values.into_iter().for_each(|value| change(world, key, 5, Some(value)))

@@ -13,7 +13,7 @@ pub(super) struct CachedWrite {
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
     /// Whether a sync of this write failed. The page cache then marks the write as clean, so no later sync stores it.
-    pub(super) dropped: bool,
+    pub(super) has_failed_sync: bool,
 }
 
 /// The state of a file's directory entry.
@@ -34,20 +34,20 @@ pub(super) struct File {
     pub(super) entry: DirEntry,
     pub(super) size: u64,
     /// Durable bytes, all below `size`.
-    pub(super) image: Extents,
+    pub(super) durable_bytes: Extents,
     pub(super) unsynced: Vec<CachedWrite>,
     /// Unreadable ranges, as start and end offsets.
-    pub(super) latent: Vec<(u64, u64)>,
+    pub(super) unreadable: Vec<(u64, u64)>,
 }
 
 impl File {
-    /// Makes all earlier writes durable. A write that a failed sync has dropped stays unsynced, unless `writes`
+    /// Makes all earlier writes durable. A write whose sync has failed stays unsynced, unless `writes`
     /// overlaps it.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;
             let overlaps = |(offset, bytes): &(u64, Bytes)| *offset < end && write.offset < offset + bytes.len() as u64;
-            if write.dropped && !writes.iter().any(overlaps) {
+            if write.has_failed_sync && !writes.iter().any(overlaps) {
                 self.unsynced.push(write);
             } else {
                 self.store(write.offset, write.bytes);
@@ -89,7 +89,7 @@ impl File {
         match self.entry {
             DirEntry::Created { .. } => match effect {
                 Persistence::Lost => {
-                    crash_damage.entries += 1;
+                    crash_damage.directory_entries += 1;
                     return;
                 }
                 // The directory entry survived but the file size did not, because the size is synced only together with
@@ -97,7 +97,7 @@ impl File {
                 Persistence::Torn(bits) => self.truncate(bits % (self.size + 1)),
                 Persistence::Kept => {}
             },
-            _ if effect == Persistence::Lost => crash_damage.entries += 1,
+            _ if effect == Persistence::Lost => crash_damage.directory_entries += 1,
             _ => return,
         }
         self.entry = DirEntry::Durable;
@@ -123,27 +123,27 @@ impl File {
 
     fn truncate(&mut self, size: u64) {
         self.size = size;
-        self.image.erase(size, u64::MAX);
+        self.durable_bytes.erase(size, u64::MAX);
     }
 
     /// Makes bytes durable. A write beyond the end extends the file, as `pwrite` does.
     pub(super) fn store(&mut self, offset: u64, bytes: Bytes) {
         let end = offset + bytes.len() as u64;
         self.size = self.size.max(end);
-        self.image.write(offset, bytes);
-        if !self.latent.is_empty() {
+        self.durable_bytes.write(offset, bytes);
+        if !self.unreadable.is_empty() {
             // Writing any part of a sector makes the whole sector readable again, because the page cache supplies the
             // rest.
             let (first, last) = (offset / SECTOR * SECTOR, end.next_multiple_of(SECTOR));
             let outside_write = |(from, to): (u64, u64)| [(from, to.min(first)), (from.max(last), to)];
-            let latent = self.latent.drain(..).flat_map(outside_write).filter(|(from, to)| from < to).collect();
-            self.latent = latent;
+            let unreadable = self.unreadable.drain(..).flat_map(outside_write).filter(|(from, to)| from < to).collect();
+            self.unreadable = unreadable;
         }
     }
 
-    pub(super) fn stored(&self, offset: u64, length: usize) -> Vec<u8> {
+    pub(super) fn read_durable(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = (offset + length as u64).min(self.size);
-        self.image.read(offset, end.saturating_sub(offset) as usize)
+        self.durable_bytes.read(offset, end.saturating_sub(offset) as usize)
     }
 
     /// The file size that a reader sees.
@@ -153,7 +153,7 @@ impl File {
 
     pub(super) fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = (offset + length as u64).min(self.length());
-        let mut bytes = self.image.read(offset, end.saturating_sub(offset) as usize);
+        let mut bytes = self.durable_bytes.read(offset, end.saturating_sub(offset) as usize);
         for write in &self.unsynced {
             let (from, to) = (write.offset.max(offset), (write.offset + write.bytes.len() as u64).min(end));
             if from < to {

@@ -182,17 +182,17 @@ fn only_a_power_loss_reveals_a_lying_disk() {
         let mut disk = disk_with_segment();
         write(&mut disk, 1, 0, bytes(1, 8));
         disk.complete(OpId(1));
-        disk.lie();
+        disk.start_lying();
         write(&mut disk, 2, 0, bytes(2, 8));
         disk.complete(OpId(2));
-        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (2, true));
+        assert_eq!((read_byte(&mut disk, 0), disk.is_lying()), (2, true));
         if loses_power {
             disk.crash_power(|_| Persistence::Kept);
         } else {
             disk.crash_process(|_, steps| steps);
             disk.stop_lying();
         }
-        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (if loses_power { 1 } else { 2 }, false));
+        assert_eq!((read_byte(&mut disk, 0), disk.is_lying()), (if loses_power { 1 } else { 2 }, false));
         disk.crash_power(|_| Persistence::Lost);
         assert_eq!(read_byte(&mut disk, 0), if loses_power { 1 } else { 2 }, "the completed write is durable");
     }

@@ -25,7 +25,7 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     for id in configuration.members().to_vec() {
         let mut disk = crate::world::disk::SimDisk::default();
         for action in journal::format(id, DiskNonce(u128::from(id.0) + 1), &configuration) {
-            budget.durable(id, &action);
+            budget.record_durable(id, &action);
             disk.apply_now(action);
         }
         let genesis = configuration.genesis_hash();
@@ -53,7 +53,7 @@ fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
             })
             .collect();
         for (op, action) in done {
-            budget.durable(id, &action);
+            budget.record_durable(id, &action);
             journal.complete(now, op, DiskResult::Done, &mut out).unwrap();
         }
     }
@@ -61,7 +61,7 @@ fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
 
 fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) -> &'static str {
     let index = (part != RotPart::Identity).then_some(1);
-    match budget.choose(Chooser::new(1), NodeId(node), part, index, damage) {
+    match budget.choose_rot_target(Chooser::new(1), NodeId(node), part, index, damage) {
         RotTarget::Nothing => "nothing",
         RotTarget::Forbidden => "forbidden",
         RotTarget::Snapshot(_) | RotTarget::Segment(_) => {
@@ -81,7 +81,7 @@ fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
         let mut budget = budget(QuorumSpec::AllIn, &[]);
         if changes {
             budget.configurations.push(configuration(QuorumSpec::Majority));
-            budget.changes = true;
+            budget.may_reconfigure = true;
         }
         assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), expected);
     }
@@ -111,8 +111,8 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
-    budget.wiped(N0);
-    assert!(budget.may_refuse(N0) && !budget.may_refuse(NodeId(1)));
+    budget.record_wipe(N0);
+    assert!(budget.may_refuse_to_start(N0) && !budget.may_refuse_to_start(NodeId(1)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "stable members must stay clean");
 }
 
@@ -134,11 +134,11 @@ fn unreadable_sector_is_forbidden_in_file_with_slotless_record() {
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
-    budget.disks[0].records[1] = RecordLocation { index: Index(2), slot_blank: true, ..last };
+    budget.disks[0].records[1] = RecordLocation { index: Index(2), is_slot_blank: true, ..last };
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     budget.disks[0].records.pop();
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "done");
-    assert!(budget.disks[0].records[0].body_rotten);
+    assert!(budget.disks[0].records[0].is_body_damaged);
 }
 
 #[test]
@@ -147,8 +147,8 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "done");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "forbidden");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Identity, Damage::Zero), "done", "the limit is per disk");
-    let writes = vec![(0, vec![0; (IDENTITY_SLOT * IDENTITY_SLOTS) as usize].into())];
-    budget.durable(N0, &DiskAction::Write { file: FileId::Identity, writes });
+    let writes = vec![(0, vec![0; (IDENTITY_SLOT_BYTES * IDENTITY_SLOTS) as usize].into())];
+    budget.record_durable(N0, &DiskAction::Write { file: FileId::Identity, writes });
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
 }
 
@@ -167,9 +167,9 @@ fn complete_recovery_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
-    assert!(budget.opened(N0, &recovered_state(true)));
+    assert!(budget.record_recovery(N0, &recovered_state(true)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 knows that it lost something");
-    assert!(budget.opened(N0, &recovered_state(false)));
+    assert!(budget.record_recovery(N0, &recovered_state(false)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
 }
 
@@ -177,14 +177,14 @@ fn complete_recovery_marks_the_disk_clean() {
 fn reported_repair_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
-    budget.reported_complete(N0);
+    budget.record_repair(N0);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 has not noticed the damage yet");
-    assert!(budget.opened(N0, &recovered_state(true)) && budget.is_repairing(N0));
-    budget.reported_complete(N0);
+    assert!(budget.record_recovery(N0, &recovered_state(true)) && budget.is_repairing(N0));
+    budget.record_repair(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
-    assert!(!budget.opened(N0, &recovered_state(true)), "recovery must not find damage on a clean disk");
+    assert!(!budget.record_recovery(N0, &recovered_state(true)), "recovery must not find damage on a clean disk");
 }
 
 #[test]
@@ -192,23 +192,23 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     budget.disks[0].records[0].slot = None;
     let RecordLocation { view, index, .. } = budget.disks[0].records[0];
-    budget.acknowledged(N0, view, index);
+    budget.record_acknowledgement(N0, view, index);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing", "seals are lazy");
-    budget.eager = true;
+    budget.has_eager_seals = true;
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "nothing");
-    budget.acknowledged(N0, view, index);
+    budget.record_acknowledgement(N0, view, index);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "nothing", "the record has no id slot yet");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
 }
 
 #[test]
 fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
-    let is_safe = |nodes: u8, quorum, liars: &[u8]| {
+    let is_safe = |nodes: u8, quorum, lying_disks: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
         let draft = ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() };
-        has_honest_intersection(&Configuration::new(draft).unwrap(), liars.iter().copied().map(NodeId).collect())
+        has_honest_intersection(&Configuration::new(draft).unwrap(), lying_disks.iter().copied().map(NodeId).collect())
     };
-    for (nodes, quorum, liars, expected) in [
+    for (nodes, quorum, lying_disks, expected) in [
         (3, QuorumSpec::Majority, &[0][..], false),
         (4, QuorumSpec::Majority, &[3], true),
         (4, QuorumSpec::Majority, &[0, 3], false),
@@ -217,15 +217,15 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
         (6, QuorumSpec::Majority, &[], true),
         (1, QuorumSpec::Majority, &[0], false),
     ] {
-        assert_eq!(is_safe(nodes, quorum.clone(), liars), expected, "{nodes} {quorum:?} {liars:?}");
+        assert_eq!(is_safe(nodes, quorum.clone(), lying_disks), expected, "{nodes} {quorum:?} {lying_disks:?}");
     }
 }
 
 #[test]
 fn lying_disk_neither_rots_nor_counts_as_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[0, 1, 2]);
-    budget.lies(N0);
+    budget.record_lie_start(N0);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "forbidden");
-    budget.lie_ended(N0, true);
+    budget.record_lie_end(N0, true);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n2 alone is not a quorum");
 }

@@ -49,8 +49,8 @@ impl World {
         let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
         values.iter().for_each(|setting| setting.apply(&mut change.draft));
         change.level = level.unwrap_or(roster.level);
-        self.outcome.counters.count(Counter::ChangesAsked);
-        self.ask_for_change(roster.node, change, false);
+        self.outcome.counters.count(Counter::ChangesRequested);
+        self.request_change(roster.node, change, false);
         true
     }
 
@@ -62,18 +62,18 @@ impl World {
 
     /// Asks for the change that carries out `edit`, if a change is needed. Half of the requests go to a random member,
     /// which forwards them to the leader.
-    pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
+    pub(super) fn request_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];
             let members = &roster.in_force.draft.members;
             let random_member = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
             let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
-            self.ask_for_change(*random_member.filter(is_awake).unwrap_or(&roster.node), change, force);
+            self.request_change(*random_member.filter(is_awake).unwrap_or(&roster.node), change, force);
         }
     }
 
     /// Asks for a change, if the fault budget admits it.
-    fn ask_for_change(&mut self, node: NodeId, change: iosdb_core::Change, force: bool) {
+    fn request_change(&mut self, node: NodeId, change: iosdb_core::Change, force: bool) {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }

@@ -15,7 +15,7 @@ impl Fault for PauseClient {
         let ClientId(client) = self.client;
         world.outcome.counters.count(Counter::ClientPauses);
         world.clients[usize::from(client)].paused = true;
-        world.change_flow(client);
+        world.on_backpressure_change(client);
         if world.listener.is_some() {
             world.trace(TraceEvent::Paused { end: Endpoint::Client(client) });
         }

@@ -48,21 +48,21 @@ impl World {
         self.processes[usize::from(id.0)].clock.jump(now, backward, by);
         self.reset_timer(id);
         if backward {
-            self.outcome.counters.count(Counter::ClocksHeldBack);
+            self.outcome.counters.count(Counter::ClockJumpsBackward);
             return self.describe(id, || FaultText {
                 label: "clock",
-                trace: format!("clock leaps back by {by}, and stands still meanwhile"),
+                trace: format!("clock jumps back by {by}, and is frozen until it has caught up"),
                 story: format!(
                     "{id}'s machine sets its clock back by {by}: for {id} it stands still until it has caught up."
                 ),
             });
         }
-        self.ghost().jumped(by);
-        self.outcome.counters.count(Counter::ClocksLeapt);
+        self.ghost().on_clock_jump(by);
+        self.outcome.counters.count(Counter::ClockJumpsForward);
         self.describe(id, || FaultText {
             label: "clock",
-            trace: format!("clock leaps ahead by {by}"),
-            story: format!("{id}'s clock leaps ahead by {by}."),
+            trace: format!("clock jumps ahead by {by}"),
+            story: format!("{id}'s clock jumps ahead by {by}."),
         });
     }
 

@@ -4,7 +4,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{CopyDisk, FailDisk, FillDisk, Lie, RestoreDisk, Rot, Slow, SlowDown, WipeDisk},
+    scenario::faults::{Component, CopyDisk, FailDisk, FillDisk, Lie, RestoreDisk, Rot, SlowDown, WipeDisk},
     world::{
         World,
         event_queue::Class,
@@ -18,8 +18,8 @@ use std::mem;
 impl Fault for SlowDown {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.outcome.counters.count(match self.what {
-            Slow::Disk => Counter::DiskSlow,
-            Slow::Links => Counter::LinksSlow,
+            Component::Disk => Counter::DiskSlow,
+            Component::Links => Counter::LinksSlow,
         });
         world.set_slowness(occurrence.node(), self.what, self.by);
         true
@@ -32,13 +32,13 @@ impl Fault for SlowDown {
 }
 
 impl World {
-    fn set_slowness(&mut self, node: NodeId, what: Slow, by: Span) {
+    fn set_slowness(&mut self, node: NodeId, what: Component, by: Span) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Slowed { node, what, by });
         }
         match what {
-            Slow::Disk => self.processes[usize::from(node.0)].impairment.slow_disk = by,
-            Slow::Links => self.network.slow_down(node, by),
+            Component::Disk => self.processes[usize::from(node.0)].impairment.slow_disk = by,
+            Component::Links => self.network.slow_down(node, by),
         }
     }
 }
@@ -46,7 +46,7 @@ impl World {
 impl Fault for FailDisk {
     /// The fault is counted and traced later, when the disk operation fails.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.processes[usize::from(occurrence.node().0)].impairment.failing = Some(self.restart_after);
+        world.processes[usize::from(occurrence.node().0)].impairment.pending_disk_error = Some(self.restart_after);
         true
     }
 }
@@ -58,7 +58,7 @@ impl Fault for FillDisk {
         if self.blocked.0 {
             world.block_disk(node, true);
         } else {
-            world.processes[usize::from(node.0)].impairment.full = true;
+            world.processes[usize::from(node.0)].impairment.is_disk_full = true;
         }
         world.describe(node, || FaultText {
             label: "disk full",
@@ -70,7 +70,7 @@ impl Fault for FillDisk {
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
         let node = occurrence.node();
-        world.processes[usize::from(node.0)].impairment.full = false;
+        world.processes[usize::from(node.0)].impairment.is_disk_full = false;
         world.block_disk(node, false);
         world.describe(node, || FaultText {
             label: "disk has room",
@@ -86,12 +86,12 @@ impl World {
     pub(in crate::world) fn block_disk(&mut self, id: NodeId, blocked: bool) {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
-        if mem::replace(&mut process.impairment.blocked, blocked) != blocked {
+        if mem::replace(&mut process.impairment.is_disk_blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
             // Hold the notification for a paused node. In the event queue it would overtake older notifications if the
             // pause ends at this instant.
             if process.paused {
-                process.held.push(event);
+                process.deferred.push(event);
             } else {
                 self.queue.put(now, Class::Ready, event);
             }
@@ -111,7 +111,7 @@ impl Fault for WipeDisk {
             world.crash(node, true, Some(Span::millis(10)));
         }
         world.processes[usize::from(node.0)].disk.wipe();
-        world.budget.wiped(node);
+        world.budget.record_wipe(node);
         world.outcome.counters.count(Counter::DisksWiped);
         world.describe(node, || FaultText {
             label: "disk gone",
@@ -130,18 +130,18 @@ impl Fault for Rot {
 
 impl Fault for Lie {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.lie(occurrence.node())
+        world.start_lying(occurrence.node())
     }
 }
 
 impl Fault for CopyDisk {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.copy(occurrence.node())
+        world.copy_disk(occurrence.node())
     }
 }
 
 impl Fault for RestoreDisk {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.restore(occurrence.node())
+        world.restore_disk(occurrence.node())
     }
 }

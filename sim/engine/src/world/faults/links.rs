@@ -18,7 +18,7 @@ impl World {
             self.network.block(block, &links, counter == Counter::LinksClogged);
             self.outcome.counters.count(counter);
         } else if self.network.set_active(block, true) {
-            self.outcome.counters.count(Counter::PartitionsAgain);
+            self.outcome.counters.count(Counter::PartitionsRepeated);
         } else {
             return false;
         }
@@ -51,7 +51,10 @@ impl World {
     }
 
     fn numbered_links(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
-        links.iter().map(|(from, to)| (self.network.number(*from), self.network.number(*to))).collect()
+        links
+            .iter()
+            .map(|(from, to)| (self.network.endpoint_number(*from), self.network.endpoint_number(*to)))
+            .collect()
     }
 }
 
@@ -122,7 +125,7 @@ impl Fault for Heal {
 
 impl Fault for Rerank {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
-        world.network.rank();
+        world.network.assign_priorities();
         world.outcome.counters.count(Counter::PrioritiesChanged);
         if world.listener.is_some() {
             world.trace_priorities();

@@ -5,7 +5,7 @@ use crate::{
     outcome::Counter,
     scenario::{
         Operation, Verb,
-        faults::{Load, Narrow, Slow, Writes},
+        faults::{Component, Load, Throttle, Writes},
     },
     world::{World, client::Origin, scheduled::Scheduled, trace_event::FaultText},
 };
@@ -39,9 +39,9 @@ impl Fault for Load {
     }
 }
 
-impl Fault for Narrow {
+impl Fault for Throttle {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.outcome.counters.count(Counter::Narrowed);
+        world.outcome.counters.count(Counter::MembersThrottled);
         world.set_rate_limit(occurrence.node(), self.what, self.to.0);
         true
     }
@@ -53,11 +53,11 @@ impl Fault for Narrow {
 }
 
 impl World {
-    fn set_rate_limit(&mut self, node: NodeId, what: Slow, rate: u64) {
+    fn set_rate_limit(&mut self, node: NodeId, what: Component, rate: u64) {
         let impairment = &mut self.processes[usize::from(node.0)].impairment;
         let (limit, part) = match what {
-            Slow::Disk => (&mut impairment.throughput, "disk"),
-            Slow::Links => (&mut impairment.bandwidth, "network"),
+            Component::Disk => (&mut impairment.throughput, "disk"),
+            Component::Links => (&mut impairment.bandwidth, "network"),
         };
         *limit = rate;
         self.observe_capacity_change();

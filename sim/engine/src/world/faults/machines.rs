@@ -31,10 +31,10 @@ impl Fault for CrashAll {
 impl Fault for Stop {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &mut world.processes[usize::from(occurrence.node().0)];
-        if !process.is_running() || process.paused || process.stopping.is_some() {
+        if !process.is_running() || process.paused || process.restart_after_stop.is_some() {
             return false;
         }
-        process.stopping = Some(self.restart_after);
+        process.restart_after_stop = Some(self.restart_after);
         world.outcome.counters.count(Counter::Stops);
         world.step_node(occurrence.node(), Input::Shutdown, None);
         true

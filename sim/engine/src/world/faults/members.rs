@@ -23,7 +23,7 @@ impl Fault for Replace {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
         }
         if let Some(roster) = world.roster_of(Target::Leader) {
-            world.ask_to_edit(&roster, &Edit { replace: NodeSet::only(self.node), ..Edit::default() }, false);
+            world.request_edit(&roster, &Edit { replace: NodeSet::only(self.node), ..Edit::default() }, false);
         }
         true
     }
@@ -38,7 +38,7 @@ impl Fault for Members {
         if let Some(roster) = world.roster_of(Target::Leader) {
             let rng_key = [occurrence.line as u64, u64::from(occurrence.nth)];
             let force = world.choose.chance(500_000, Stream::Force, &rng_key);
-            world.step_towards(&roster, self.nodes, force);
+            world.step_towards_members(&roster, self.nodes, force);
         }
         true
     }
@@ -50,7 +50,7 @@ impl Fault for Members {
 
 impl World {
     /// Takes the operator's next step towards the `wanted` members: starts new disks, and asks for the change.
-    fn step_towards(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
+    fn step_towards_members(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
         let members: NodeSet = roster.voters.keys().copied().collect();
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
         for id in add.iter() {
@@ -66,7 +66,7 @@ impl World {
         }
         let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
         let settings = needs_quorum.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
-        self.ask_to_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
+        self.request_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
     /// Gives a machine an empty disk with which it joins the running cluster. Returns false if no running member is
@@ -80,17 +80,17 @@ impl World {
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
-        (process.copied, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
+        (process.copied_in, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
         let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.incarnation)]);
         let random = u128::from(word(0)) << 64 | u128::from(word(1));
-        self.budget.joins(id);
+        self.budget.record_join(id);
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
         let actions = journal::format_to_join(id, random, configuration, bootstrapped).expect("it is the same cluster");
         for action in actions {
-            self.budget.durable(id, &action);
+            self.budget.record_durable(id, &action);
             self.processes[usize::from(id.0)].disk.apply_now(action);
         }
-        self.check(|ghost| ghost.joins(id));
+        self.check(|ghost| ghost.on_disk_replaced(id));
         self.outcome.counters.count(Counter::DisksReplaced);
         self.describe(id, || FaultText {
             label: "new disk",
@@ -101,11 +101,11 @@ impl World {
     }
 
     /// Stops a removed member permanently. Its machine may join again with an empty disk.
-    pub(in crate::world) fn leave(&mut self, id: NodeId, epoch: Epoch) {
+    pub(in crate::world) fn stop_removed_member(&mut self, id: NodeId, epoch: Epoch) {
         let now = self.now();
-        self.check(|ghost| ghost.leaves(now, id, epoch));
+        self.check(|ghost| ghost.on_leave(now, id, epoch));
         self.stop(id, false, None);
-        self.budget.removed(id);
+        self.budget.record_removal(id);
         self.processes[usize::from(id.0)].is_spare = true;
         self.outcome.marks.insert(Mark::MemberLeft);
         let initial_members = self.scenario.cluster.initial_members();
@@ -122,7 +122,7 @@ impl World {
         if process.is_running() && !process.paused || is_member() {
             id
         } else {
-            self.budget.core().iter().next().unwrap_or(id)
+            self.budget.stable_members().iter().next().unwrap_or(id)
         }
     }
 }

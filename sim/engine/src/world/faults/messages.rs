@@ -11,8 +11,8 @@ use iosdb_core::{Input, NodeId, View, message::PeerMessage};
 impl Fault for Miscount {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
-        world.processes[usize::from(node.0)].impairment.miscounts = true;
-        world.outcome.counters.count(Counter::StatesMiscounted);
+        world.processes[usize::from(node.0)].impairment.reports_wrong_hashes = true;
+        world.outcome.counters.count(Counter::WrongStateHashes);
         world.describe(node, || FaultText {
             label: "wrong hash",
             trace: "reports wrong hashes of its state".into(),
@@ -22,7 +22,7 @@ impl Fault for Miscount {
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.processes[usize::from(occurrence.node().0)].impairment.miscounts = false;
+        world.processes[usize::from(occurrence.node().0)].impairment.reports_wrong_hashes = false;
         true
     }
 }
@@ -31,12 +31,12 @@ impl World {
     /// Whether this member leads, and a `Miscount` fault has made a member report wrong state hashes.
     pub(in crate::world) fn leads_after_miscount(&self, node: NodeId) -> bool {
         self.processes[usize::from(node.0)].leading.is_some()
-            && self.outcome.counters.get(Counter::StatesMiscounted) > 0
+            && self.outcome.counters.get(Counter::WrongStateHashes) > 0
     }
 
     /// Corrupts the state hash in a message if its sender has the `Miscount` fault.
-    pub(in crate::world) fn miscount(&self, node: NodeId, message: &mut PeerMessage) {
-        if self.processes[usize::from(node.0)].impairment.miscounts
+    pub(in crate::world) fn corrupt_state_hash(&self, node: NodeId, message: &mut PeerMessage) {
+        if self.processes[usize::from(node.0)].impairment.reports_wrong_hashes
             && let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message
         {
             checkpoint.1 ^= 1;

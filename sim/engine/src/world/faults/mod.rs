@@ -33,7 +33,7 @@ pub(crate) trait Fault: fmt::Debug {
     /// that field never end automatically. `last` is false if the fault recurs. Returns whether the fault can still
     /// recur: a heal ends a recurring partition permanently.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
-        unreachable!("{self:?} does not end by itself")
+        unreachable!("{self:?} has no duration, so it cannot end")
     }
 }
 
@@ -97,7 +97,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Members(fault) => fault,
         Action::Reconfigure(fault) => fault,
         Action::Load(fault) => fault,
-        Action::Narrow(fault) => fault,
+        Action::Throttle(fault) => fault,
     })
 }
 
@@ -109,7 +109,7 @@ impl World {
         }
         let action = self.scenario.plan[line].action.clone();
         if self.listener.is_some() {
-            self.trace(TraceEvent::Acted { line, action: action.clone(), it });
+            self.trace(TraceEvent::PlanAction { line, action: action.clone(), it });
         }
         if self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
@@ -142,7 +142,7 @@ impl World {
         let Some(fault) = behaviour(action) else { return false };
         let had_effect = fault.begin(self, occurrence);
         if had_effect {
-            let time = action.lasting().and_then(|lasting| lasting.time);
+            let time = action.fault_duration().and_then(|fault_duration| fault_duration.time);
             self.schedule_after(time, Scheduled::Fault { occurrence, begins: false });
         }
         had_effect
@@ -150,7 +150,7 @@ impl World {
 
     /// Ends a fault, or begins it again. In the liveness phase, this does nothing, so members that are not stable keep
     /// their faults.
-    pub(super) fn switch_fault(&mut self, occurrence: Occurrence, begins: bool) {
+    pub(super) fn begin_or_end_fault(&mut self, occurrence: Occurrence, begins: bool) {
         if self.phase != Phase::Safety {
             return;
         }
@@ -161,7 +161,7 @@ impl World {
         }
         self.disturb_target(occurrence);
         let Some(fault) = behaviour(&action) else { return };
-        let flap = action.lasting().and_then(|lasting| lasting.flap);
+        let flap = action.fault_duration().and_then(|fault_duration| fault_duration.flap);
         let next = flap.filter(|flap| occurrence.nth + 1 < flap.times);
         if fault.end(self, occurrence, next.is_none())
             && let Some(flap) = next

@@ -62,8 +62,8 @@ impl World {
             return;
         }
         let Some(request) = self.round_trip(request) else { return };
-        self.outcome.marks.saw_request(&request);
-        self.check(|ghost| ghost.received_request(node, OPERATOR, &request));
+        self.outcome.marks.record_request(&request);
+        self.check(|ghost| ghost.on_request(node, OPERATOR, &request));
         self.availability.on_request(node, OPERATOR, &request, self.queue.now());
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }

@@ -88,7 +88,7 @@ fn block_can_be_toggled_until_removed() {
     network.unblock(cut);
     assert!(!network.set_active(cut, true) && !network.is_blocked(0, 1));
     network.heal();
-    assert!(!network.is_clogged(0, 1) && !network.is_clogged_somewhere());
+    assert!(!network.is_clogged(0, 1) && !network.has_clogged_link());
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn messages_without_priority_are_delayed_and_priorities_change() {
     scenario.network.delay = (Span::millis(1), Span::millis(1));
     let delays = |scenario: &Scenario, rankings: usize| {
         let mut network = network(scenario);
-        (1..rankings).for_each(|_| network.rank());
+        (1..rankings).for_each(|_| network.assign_priorities());
         [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1), (3, 0)]
             .map(|link| send(&mut network, 0, link, 1)[0].0 / 1_000_000)
     };

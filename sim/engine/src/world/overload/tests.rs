@@ -21,8 +21,8 @@ fn violated_oracle(world: &World) -> Option<Oracle> {
 
 /// Lets time pass while the members do nothing. `before_sample` runs before each sample.
 fn advance_idle(world: &mut World, timeouts: u64, mut before_sample: impl FnMut(&mut World)) {
-    for _ in 0..timeouts * SAMPLES {
-        let next = world.now() + Span(world.timeouts(1).0 / SAMPLES);
+    for _ in 0..timeouts * SAMPLES_PER_TIMEOUT {
+        let next = world.now() + Span(world.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
         while world.queue.take(next).is_some() {}
         world.queue.skip_to(next);
         before_sample(world);
@@ -54,10 +54,12 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
 #[test]
 fn overload_must_use_half_of_the_bottleneck() {
     // The link moves 12,500 bytes between two samples.
-    for (done, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
+    for (goodput_bytes, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
         let mut world = loaded();
         world.observe_load(Writes { writes: 1000, value: 2000, over: Span::secs(10) });
-        advance_idle(&mut world, RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, |world| world.overload.done += done);
+        advance_idle(&mut world, RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, |world| {
+            world.overload.goodput_bytes += goodput_bytes
+        });
         assert_eq!(violated_oracle(&world), verdict);
     }
 }
@@ -88,7 +90,7 @@ fn detects_duplicate_logging_and_excessive_resends() {
 #[test]
 fn a_send_buffer_must_not_overflow() {
     let mut world = loaded();
-    let drained_at = world.depart((0, 1), 60_000).unwrap();
+    let drained_at = world.buffer_frame((0, 1), 60_000).unwrap();
     assert_eq!((drained_at.since(world.now()).0 / 10_000_000, violated_oracle(&world)), (60, None));
-    assert_eq!((world.depart((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
+    assert_eq!((world.buffer_frame((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }

@@ -12,9 +12,9 @@ impl fmt::Display for Loss {
             Loss::CutOff => "cut off",
             Loss::Dropped => "dropped",
             Loss::LinkFull => "link full",
-            Loss::Down => "receiver down",
-            Loss::Gone => "connection gone",
-            Loss::Full => "receiver's buffer full",
+            Loss::ReceiverDown => "receiver down",
+            Loss::ConnectionClosed => "connection gone",
+            Loss::ReceiverFull => "receiver's buffer full",
             Loss::Damaged => "damaged",
         })
     }
@@ -41,25 +41,25 @@ impl fmt::Display for TraceEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Sent { .. }
-            | TraceEvent::Repeated { .. }
+            | TraceEvent::Duplicated { .. }
             | TraceEvent::Lost { .. }
-            | TraceEvent::Held { .. }
-            | TraceEvent::Stuck { .. }
+            | TraceEvent::HeldByPause { .. }
+            | TraceEvent::HeldByClog { .. }
             | TraceEvent::Delivered { .. } => self.write_message(f),
-            TraceEvent::Written { .. }
+            TraceEvent::DiskSubmitted { .. }
             | TraceEvent::Synced { .. }
             | TraceEvent::SyncFailed { .. }
             | TraceEvent::Durable { .. } => self.write_disk(f),
-            TraceEvent::Begun { .. }
-            | TraceEvent::Ended { .. }
-            | TraceEvent::ClientNoted { .. }
-            | TraceEvent::Called { .. }
+            TraceEvent::OperationBegan { .. }
+            | TraceEvent::OperationEnded { .. }
+            | TraceEvent::ClientNote { .. }
+            | TraceEvent::Connecting { .. }
             | TraceEvent::Connected { .. }
-            | TraceEvent::Broken { .. }
+            | TraceEvent::ConnectionBroken { .. }
             | TraceEvent::Claim { .. }
             | TraceEvent::ClientCrashed { .. }
             | TraceEvent::Disconnected { .. } => self.write_client(f),
-            TraceEvent::Acted { .. }
+            TraceEvent::PlanAction { .. }
             | TraceEvent::NoEffect { .. }
             | TraceEvent::CutOff { .. }
             | TraceEvent::CutEnded { .. }
@@ -79,19 +79,19 @@ impl TraceEvent {
     fn write_message(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Sent { message_id, from, to, text, .. } => write!(f, "{from} sends {to} {message_id} {text}"),
-            TraceEvent::Repeated { message_id, copies } => write!(f, "{message_id} will arrive {copies} times"),
+            TraceEvent::Duplicated { message_id, copies } => write!(f, "{message_id} will arrive {copies} times"),
             TraceEvent::Lost { message_id, why } => write!(f, "{message_id} is lost: {why}"),
-            TraceEvent::Held { message_id } => write!(f, "{message_id} waits for its paused receiver"),
-            TraceEvent::Stuck { message_id } => write!(f, "{message_id} waits on its clogged link"),
+            TraceEvent::HeldByPause { message_id } => write!(f, "{message_id} waits for its paused receiver"),
+            TraceEvent::HeldByClog { message_id } => write!(f, "{message_id} waits on its clogged link"),
             TraceEvent::Delivered { message_id } => write!(f, "{message_id} arrives"),
-            other => unreachable!("{other:?} is about no message"),
+            other => unreachable!("{other:?} is not a message event"),
         }
     }
 
     fn write_member(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Started { node, incarnation } => write!(f, "{node} starts (start number {incarnation})"),
-            TraceEvent::Refused { node, why } => write!(f, "{node} refuses to start: {why}"),
+            TraceEvent::StartRefused { node, why } => write!(f, "{node} refuses to start: {why}"),
             TraceEvent::Crashed { node, power: true } => write!(f, "{node} loses power"),
             TraceEvent::Crashed { node, power: false } => write!(f, "{node} crashes, its machine does not"),
             TraceEvent::PowerLost { node, crash_damage: CrashDamage { lost, kept, torn, .. } } => {
@@ -106,19 +106,19 @@ impl TraceEvent {
             TraceEvent::Link { node, peer, up } => {
                 write!(f, "{node} link to {peer} {}", if *up { "up" } else { "down" })
             }
-            TraceEvent::Noted { node, note } => write!(f, "    {node} {note}"),
+            TraceEvent::NodeNote { node, note } => write!(f, "    {node} {note}"),
             TraceEvent::Chosen { view, index, digest } => write!(f, "    chosen by a quorum: {view} {index} {digest}"),
             TraceEvent::OutputsDropped { node, outputs } => {
                 write!(f, "    {node} never performs {outputs} more outputs")
             }
-            other => unreachable!("{other:?} is about no member"),
+            other => unreachable!("{other:?} is not a member event"),
         }
     }
 
     fn write_disk(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |f: &mut fmt::Formatter<'_>, facts: &[Fact]| facts.iter().try_for_each(|fact| write!(f, "; {fact}"));
         match self {
-            TraceEvent::Written { node, op, file, work, facts, .. } => {
+            TraceEvent::DiskSubmitted { node, op, file, work, facts, .. } => {
                 write!(f, "    {node} disk {}: {work} {file}", op.0)?;
                 list(f, facts)
             }
@@ -128,13 +128,13 @@ impl TraceEvent {
                 write!(f, "    {node} holds durably")?;
                 list(f, facts)
             }
-            other => unreachable!("{other:?} is about no disk"),
+            other => unreachable!("{other:?} is not a disk event"),
         }
     }
 
     fn write_fault(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TraceEvent::Acted { action, .. } => write!(f, "  plan: {action}"),
+            TraceEvent::PlanAction { action, .. } => write!(f, "  plan: {action}"),
             TraceEvent::NoEffect { .. } => f.write_str("  plan: that changes nothing"),
             TraceEvent::CutOff { links, .. } => {
                 f.write_str("cut off:")?;
@@ -147,9 +147,9 @@ impl TraceEvent {
                 links.iter().try_for_each(|(from, to)| write!(f, " {from}>{to}"))
             }
             TraceEvent::ClogEnded { .. } => f.write_str("a clog is over"),
-            TraceEvent::PrioritiesChanged { behind } => {
-                f.write_str("later than the rest:")?;
-                behind.iter().try_for_each(|((from, to), by)| write!(f, " {from}>{to} by {by}"))
+            TraceEvent::PrioritiesChanged { delays } => {
+                f.write_str("delayed links:")?;
+                delays.iter().try_for_each(|((from, to), by)| write!(f, " {from}>{to} by {by}"))
             }
             TraceEvent::Fault { node, text } => write!(f, "{node} {}", text.trace),
             TraceEvent::Slowed { node, what, by: Span::ZERO } => write!(f, "{node} {} as fast as before", what.word()),
@@ -162,19 +162,21 @@ impl TraceEvent {
 
     fn write_client(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TraceEvent::Begun { client, number, request, .. } => write!(f, "c{client}.{number} begins: {request}"),
-            TraceEvent::Ended { client, number, outcome, why } => {
+            TraceEvent::OperationBegan { client, number, request, .. } => {
+                write!(f, "c{client}.{number} begins: {request}")
+            }
+            TraceEvent::OperationEnded { client, number, outcome, why } => {
                 write!(f, "c{client}.{number} ends: {}", Reply(outcome))?;
                 why.iter().try_for_each(|why| write!(f, ": {why}"))
             }
-            TraceEvent::ClientNoted { client, note } => write!(f, "    c{client} {note:?}"),
-            TraceEvent::Called { client, node } => write!(f, "c{client} calls {node}"),
+            TraceEvent::ClientNote { client, note } => write!(f, "    c{client} {note:?}"),
+            TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
-            TraceEvent::Broken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
+            TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
             TraceEvent::Claim { client, text, .. } => write!(f, "c{client} {text}"),
             TraceEvent::ClientCrashed { client } => write!(f, "c{client} crashes"),
             TraceEvent::Disconnected { client } => write!(f, "c{client} is disconnected"),
-            other => unreachable!("{other:?} is about no client"),
+            other => unreachable!("{other:?} is not a client event"),
         }
     }
 }
