@@ -135,148 +135,170 @@ pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
     bytes
 }
 
-/// A replicated service. It must be deterministic, must not panic on any request, and reports errors in its replies.
-///
-/// [`Service::apply`] may depend only on the state, on `at` and on the request. Limits that may differ between nodes
-/// belong in [`Service::check`], which only the proposing node calls.
-pub trait Service {
-    /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
+/// Defines a trait or an `impl` block unchanged, and a constant with the number of its methods.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! count_methods {
+    (@token fn) => { 1 };
+    (@token $other:tt) => { 0 };
+    (
+        $(#[$count_doc:meta])* $visibility:vis const $count:ident;
+        $(#[$doc:meta])* $($header:ident)+ { $($body:tt)* }
+    ) => {
+        $(#[$count_doc])* $visibility const $count: usize = 0 $(+ $crate::count_methods!(@token $body))*;
+        $(#[$doc])* $($header)+ { $($body)* }
+    };
+}
 
-    /// Passes the settings that all members share. Called before any other method, and again between two batches when
-    /// the settings change.
-    fn configure(&mut self, _configuration: &Configuration) {}
+count_methods! {
+    /// The number of methods of [`Service`]. A wrapper that omits a method would silently get its default, so the
+    /// wrapper compares this number with its own at compile time.
+    pub const SERVICE_METHOD_COUNT;
 
-    /// The revision of the current state. It never decreases, and grows with every request that changes what clients
-    /// can read. A service without revisions returns `Revision(0)`.
-    fn revision(&self) -> Revision;
-
-    /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
-    /// `at.position` is 0, and `at.caller` is anonymous.
-    fn advance(&mut self, _at: &ApplyContext) {}
-
-    /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty batches
-    /// until log time reaches it.
-    fn next_expiry(&self) -> Option<Time> {
-        None
-    }
-
-    /// Announces the next requests, at most [`PREFETCH_MAX`]. A service may prefetch the memory they need, because
-    /// most of the cost of a small change is waiting for memory. This call must have no other effect.
-    fn prefetch<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
-    where
-        Self: Sized,
-    {
-    }
-
-    /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`BRIEF_REPLY_MAX`] bytes, which is then the reply to every retry of the request. The brief
-    /// form must be accurate, and should include whatever the client cannot obtain by a later read.
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>);
-
-    /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
-    fn query(&self, request: &[u8], reply: &mut Vec<u8>);
-
-    /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
-    /// [`Access::Read`] it must not write, whatever the client claims.
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
-
-    /// Checks that `caller` is allowed to read the result of this request. Called on the state that will answer the
-    /// request, right before [`Service::query`].
-    fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
-        Ok(())
-    }
-
-    /// Checks that `caller` is allowed to receive the events of a watch. Called before each response, so a watch ends
-    /// when its permission is revoked.
-    fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
-        Ok(())
-    }
-
-    /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
-    /// overload.
-    fn is_urgent(&self, _request: &[u8]) -> bool {
-        false
-    }
-
-    /// The keys that a watch covers, or the reason why it is refused. A service without events refuses all watches.
-    fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
-        Err(RequestError::Invalid("this service has nothing to watch".to_string()))
-    }
-
-    /// Whether a watch stays open on a partitioned member, because its client cannot switch to another member.
-    fn is_stale_watch(&self, _watch: &[u8]) -> bool {
-        false
-    }
-
-    /// Bytes of memory that the state needs, approximately. A service that does not count them returns 0.
-    fn size(&self) -> u64 {
-        0
-    }
-
-    /// Additional bytes of history, approximately. After a large decrease, the node takes a snapshot.
-    fn history_size(&self) -> u64 {
-        0
-    }
-
-    /// Resource usage and quotas, for metrics and `ios doctor`.
-    fn usage(&self) -> Usage {
-        Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
-    }
-
-    /// The oldest revision whose events can still be read.
-    fn oldest(&self) -> Revision {
-        self.revision()
-    }
-
-    /// Passes each key that has changed after `revision` to `visit`, with the revision of the change, in order.
-    /// `revision` is at least [`Service::oldest`] - 1.
-    fn changes_after(&self, _revision: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
-
-    /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds whole
-    /// revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position to resume
-    /// at: above [`Service::revision`] if no event is left.
+    /// A replicated service. It must be deterministic, must not panic on any request, and reports errors in its
+    /// replies.
     ///
-    /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no other
-    /// events.
-    fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
-        from.revision.max(self.revision().next()).into()
+    /// [`Service::apply`] may depend only on the state, on `at` and on the request. Limits that may differ between
+    /// nodes belong in [`Service::check`], which only the proposing node calls.
+    pub trait Service {
+        /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
+        fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>);
+
+        /// Passes the settings that all members share. Called before any other method, and again between two batches
+        /// when the settings change.
+        fn configure(&mut self, _configuration: &Configuration) {}
+
+        /// The revision of the current state. It never decreases, and grows with every request that changes what
+        /// clients can read. A service without revisions returns `Revision(0)`.
+        fn revision(&self) -> Revision;
+
+        /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
+        /// `at.position` is 0, and `at.caller` is anonymous.
+        fn advance(&mut self, _at: &ApplyContext) {}
+
+        /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty
+        /// batches until log time reaches it.
+        fn next_expiry(&self) -> Option<Time> {
+            None
+        }
+
+        /// Announces the next requests, at most [`PREFETCH_MAX`]. A service may prefetch the memory they need, because
+        /// most of the cost of a small change is waiting for memory. This call must have no other effect.
+        fn prefetch<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
+        where
+            Self: Sized,
+        {
+        }
+
+        /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
+        /// form of at most [`BRIEF_REPLY_MAX`] bytes, which is then the reply to every retry of the request. The brief
+        /// form must be accurate, and should include whatever the client cannot obtain by a later read.
+        fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>);
+
+        /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
+        fn query(&self, request: &[u8], reply: &mut Vec<u8>);
+
+        /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
+        /// [`Access::Read`] it must not write, whatever the client claims.
+        fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
+
+        /// Checks that `caller` is allowed to read the result of this request. Called on the state that will answer the
+        /// request, right before [`Service::query`].
+        fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
+            Ok(())
+        }
+
+        /// Checks that `caller` is allowed to receive the events of a watch. Called before each response, so a watch
+        /// ends when its permission is revoked.
+        fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
+            Ok(())
+        }
+
+        /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
+        /// overload.
+        fn is_urgent(&self, _request: &[u8]) -> bool {
+            false
+        }
+
+        /// The keys that a watch covers, or the reason why it is refused. A service without events refuses all watches.
+        fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
+            Err(RequestError::Invalid("this service has nothing to watch".to_string()))
+        }
+
+        /// Whether a watch stays open on a partitioned member, because its client cannot switch to another member.
+        fn is_stale_watch(&self, _watch: &[u8]) -> bool {
+            false
+        }
+
+        /// Bytes of memory that the state needs, approximately. A service that does not count them returns 0.
+        fn size(&self) -> u64 {
+            0
+        }
+
+        /// Additional bytes of history, approximately. After a large decrease, the node takes a snapshot.
+        fn history_size(&self) -> u64 {
+            0
+        }
+
+        /// Resource usage and quotas, for metrics and `ios doctor`.
+        fn usage(&self) -> Usage {
+            Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
+        }
+
+        /// The oldest revision whose events can still be read.
+        fn oldest(&self) -> Revision {
+            self.revision()
+        }
+
+        /// Passes each key that has changed after `revision` to `visit`, with the revision of the change, in order.
+        /// `revision` is at least [`Service::oldest`] - 1.
+        fn changes_after(&self, _revision: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
+
+        /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds
+        /// whole revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position
+        /// to resume at: above [`Service::revision`] if no event is left.
+        ///
+        /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
+        /// other events.
+        fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
+            from.revision.max(self.revision().next()).into()
+        }
+
+        /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
+        fn fingerprint(&self) -> u64;
+
+        /// Starts a snapshot: [`Service::snapshot_next`] returns the state as it is now, regardless of later changes.
+        /// Takes constant time, whatever the state's size. There is one snapshot at a time; a new one replaces an
+        /// unfinished one.
+        fn snapshot_begin(&mut self);
+
+        /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its
+        /// value. Parts depend only on the state when the snapshot started. A call takes time in proportion to the
+        /// length of its part. [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`]
+        /// appends nothing and ends the snapshot.
+        fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
+
+        /// Aborts the current snapshot, if there is one.
+        fn snapshot_end(&mut self);
+
+        /// An empty service with the same settings.
+        fn blank(&self) -> Self
+        where
+            Self: Sized;
+
+        /// Restores one part of a snapshot. The service started as [`Service::blank`], and receives the parts in order.
+        /// Returns false if the part is invalid: it comes from a disk or a peer and may contain anything.
+        fn restore(&mut self, part: &[u8]) -> bool;
+
+        /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in it.
+        fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
+            self.revision().0
+        }
+
+        /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can
+        /// be read or watched.
+        fn start_restored(&mut self, _first: u64) {}
     }
-
-    /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
-    fn fingerprint(&self) -> u64;
-
-    /// Starts a snapshot: [`Service::snapshot_next`] returns the state as it is now, regardless of later changes.
-    /// Takes constant time, whatever the state's size. There is one snapshot at a time; a new one replaces an
-    /// unfinished one.
-    fn snapshot_begin(&mut self);
-
-    /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its
-    /// value. Parts depend only on the state when the snapshot started. A call takes time in proportion to the length
-    /// of its part. [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`] appends nothing
-    /// and ends the snapshot.
-    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
-
-    /// Aborts the current snapshot, if there is one.
-    fn snapshot_end(&mut self);
-
-    /// An empty service with the same settings.
-    fn blank(&self) -> Self
-    where
-        Self: Sized;
-
-    /// Restores one part of a snapshot. The service started as [`Service::blank`], and receives the parts in order.
-    /// Returns false if the part is invalid: it comes from a disk or a peer and may contain anything.
-    fn restore(&mut self, part: &[u8]) -> bool;
-
-    /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in it.
-    fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
-        self.revision().0
-    }
-
-    /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can be
-    /// read or watched.
-    fn start_restored(&mut self, _first: u64) {}
 }
 
 /// The service without state. It accepts every request, and its replies are empty. For tests of the protocol alone.

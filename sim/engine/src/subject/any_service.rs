@@ -3,7 +3,8 @@
 use iosdb_core::{
     CallerRef, Configuration, Revision, Time,
     backup::RestoredLeases,
-    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service},
+    message::Usage,
+    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, SERVICE_METHOD_COUNT, Service},
 };
 use iosdb_store::Store;
 use std::fmt::Debug;
@@ -64,109 +65,127 @@ macro_rules! delegate {
     };
 }
 
-impl Service for AnyService {
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        delegate!(self, service => service.apply(at, request, reply));
-    }
+const _: () = assert!(FORWARDED_METHOD_COUNT == SERVICE_METHOD_COUNT, "AnyService must forward every method");
 
-    fn configure(&mut self, configuration: &Configuration) {
-        delegate!(self, service => service.configure(configuration));
-    }
+iosdb_core::count_methods! {
+    const FORWARDED_METHOD_COUNT;
 
-    fn revision(&self) -> Revision {
-        delegate!(self, service => service.revision())
-    }
-
-    fn advance(&mut self, at: &ApplyContext) {
-        delegate!(self, service => service.advance(at));
-    }
-
-    fn next_expiry(&self) -> Option<Time> {
-        delegate!(self, service => service.next_expiry())
-    }
-
-    fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
-        if let AnyService::Store(store) = self {
-            store.prefetch(requests);
+    impl Service for AnyService {
+        fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+            delegate!(self, service => service.apply(at, request, reply));
         }
-    }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        delegate!(self, service => service.write_brief_reply(reply, brief));
-    }
-
-    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        delegate!(self, service => service.query(request, reply));
-    }
-
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
-        delegate!(self, service => service.check(access, request))
-    }
-
-    fn is_urgent(&self, request: &[u8]) -> bool {
-        delegate!(self, service => service.is_urgent(request))
-    }
-
-    fn is_stale_watch(&self, watch: &[u8]) -> bool {
-        delegate!(self, service => service.is_stale_watch(watch))
-    }
-
-    fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        delegate!(self, service => service.authorize_read(caller, request))
-    }
-
-    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
-        delegate!(self, service => service.authorize_watch(caller, watch))
-    }
-
-    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
-        delegate!(self, service => service.watched_keys(watch))
-    }
-
-    fn oldest(&self) -> Revision {
-        delegate!(self, service => service.oldest())
-    }
-
-    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
-        delegate!(self, service => service.changes_after(revision, visit));
-    }
-
-    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
-        delegate!(self, service => service.events(watch, from, room, events))
-    }
-
-    fn fingerprint(&self) -> u64 {
-        delegate!(self, service => service.fingerprint())
-    }
-
-    fn snapshot_begin(&mut self) {
-        delegate!(self, service => service.snapshot_begin());
-    }
-
-    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
-        delegate!(self, service => service.snapshot_next(part))
-    }
-
-    fn snapshot_end(&mut self) {
-        delegate!(self, service => service.snapshot_end());
-    }
-
-    fn blank(&self) -> Self {
-        match self {
-            AnyService::Store(store) => AnyService::Store(store.blank()),
-            AnyService::Other(service) => AnyService::Other(service.blank_box()),
+        fn configure(&mut self, configuration: &Configuration) {
+            delegate!(self, service => service.configure(configuration));
         }
-    }
 
-    fn restore(&mut self, part: &[u8]) -> bool {
-        delegate!(self, service => service.restore(part))
-    }
+        fn revision(&self) -> Revision {
+            delegate!(self, service => service.revision())
+        }
 
-    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
-        delegate!(self, service => service.prepare_restore(leases))
-    }
+        fn advance(&mut self, at: &ApplyContext) {
+            delegate!(self, service => service.advance(at));
+        }
 
-    fn start_restored(&mut self, first: u64) {
-        delegate!(self, service => service.start_restored(first));
+        fn next_expiry(&self) -> Option<Time> {
+            delegate!(self, service => service.next_expiry())
+        }
+
+        fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
+            if let AnyService::Store(store) = self {
+                store.prefetch(requests);
+            }
+        }
+
+        fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+            delegate!(self, service => service.write_brief_reply(reply, brief));
+        }
+
+        fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+            delegate!(self, service => service.query(request, reply));
+        }
+
+        fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
+            delegate!(self, service => service.check(access, request))
+        }
+
+        fn is_urgent(&self, request: &[u8]) -> bool {
+            delegate!(self, service => service.is_urgent(request))
+        }
+
+        fn is_stale_watch(&self, watch: &[u8]) -> bool {
+            delegate!(self, service => service.is_stale_watch(watch))
+        }
+
+        fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+            delegate!(self, service => service.authorize_read(caller, request))
+        }
+
+        fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
+            delegate!(self, service => service.authorize_watch(caller, watch))
+        }
+
+        fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
+            delegate!(self, service => service.watched_keys(watch))
+        }
+
+        fn size(&self) -> u64 {
+            delegate!(self, service => service.size())
+        }
+
+        fn history_size(&self) -> u64 {
+            delegate!(self, service => service.history_size())
+        }
+
+        fn usage(&self) -> Usage {
+            delegate!(self, service => service.usage())
+        }
+
+        fn oldest(&self) -> Revision {
+            delegate!(self, service => service.oldest())
+        }
+
+        fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+            delegate!(self, service => service.changes_after(revision, visit));
+        }
+
+        fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+            delegate!(self, service => service.events(watch, from, room, events))
+        }
+
+        fn fingerprint(&self) -> u64 {
+            delegate!(self, service => service.fingerprint())
+        }
+
+        fn snapshot_begin(&mut self) {
+            delegate!(self, service => service.snapshot_begin());
+        }
+
+        fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
+            delegate!(self, service => service.snapshot_next(part))
+        }
+
+        fn snapshot_end(&mut self) {
+            delegate!(self, service => service.snapshot_end());
+        }
+
+        fn blank(&self) -> Self {
+            match self {
+                AnyService::Store(store) => AnyService::Store(store.blank()),
+                AnyService::Other(service) => AnyService::Other(service.blank_box()),
+            }
+        }
+
+        fn restore(&mut self, part: &[u8]) -> bool {
+            delegate!(self, service => service.restore(part))
+        }
+
+        fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+            delegate!(self, service => service.prepare_restore(leases))
+        }
+
+        fn start_restored(&mut self, first: u64) {
+            delegate!(self, service => service.start_restored(first));
+        }
     }
 }
