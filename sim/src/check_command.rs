@@ -19,7 +19,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 pub struct CheckArgs {
     /// History files: Jepsen logs, EDN maps, or JSON lines
-    #[arg(required_unless_present = "seed", conflicts_with = "seed")]
+    #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "profile"])]
     files: Vec<PathBuf>,
     #[command(flatten)]
     seed: SeedArgs,

@@ -49,7 +49,7 @@ pub struct ExploreArgs {
     #[arg(short, long, value_name = "FILE", default_value = "scenarios/failing/explored.steps")]
     output: PathBuf,
     /// Replay the steps in this file instead of searching, and print their trace
-    #[arg(long, value_name = "FILE", conflicts_with = "gate")]
+    #[arg(long, value_name = "FILE", exclusive = true)]
     replay: Option<PathBuf>,
 }
 

@@ -15,10 +15,10 @@ pub struct PlantedArgs {
     #[arg(long, value_name = "DIR", default_value = "target/planted/tree")]
     scratch: PathBuf,
     /// Only check that every bug can be planted, without building anything
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["scratch", "explore", "keep", "sample", "by", "table"])]
     check: bool,
     /// Search for the bugs with `sim explore --gate` instead of seeds
-    #[arg(long, conflicts_with = "table")]
+    #[arg(long, conflicts_with_all = ["table", "keep"])]
     explore: bool,
     /// Leave the last bug in the copy for inspection
     #[arg(long)]

@@ -28,16 +28,16 @@ pub struct StudyArgs {
     #[arg(long, value_name = "PART,...", value_delimiter = ',', value_parser = parse_part,
         default_value = "grid,outages,followers")]
     parts: Vec<Part>,
-    /// Cluster sizes of the grid
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "3,4,5,6,7,8,9,10",
+    /// Cluster sizes of the grid [default: 3 to 10]
+    #[arg(long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u8).range(1..=i64::from(Setup::NODES_MAX)))]
     nodes: Vec<u8>,
     /// Replication modes [default: all]
     #[arg(long, value_name = "MODE,...", value_delimiter = ',', value_parser = parse_mode)]
     modes: Vec<Mode>,
-    /// Number of runs for each outage
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
-    tries: u16,
+    /// Number of runs for each outage [default: 10]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    tries: Option<u16>,
     /// Rate of each machine's uplink and downlink in kbit/s
     #[arg(long, value_name = "KBIT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
@@ -89,14 +89,21 @@ fn plan(args: &StudyArgs) -> Result<Plan, String> {
     if args.measure < Span::millis(100) {
         return Err("--measure must be at least 100ms: a request takes several round trips".into());
     }
-    if args.seed > u64::MAX - u64::from(args.tries) {
+    if !args.nodes.is_empty() && !args.parts.contains(&Part::Grid) {
+        return Err("--nodes only applies to the part grid".into());
+    }
+    if args.tries.is_some() && !args.parts.contains(&Part::Outages) {
+        return Err("--tries only applies to the part outages".into());
+    }
+    let tries = args.tries.unwrap_or(10);
+    if args.seed > u64::MAX - u64::from(tries) {
         return Err("--seed is too large: adding --tries to it overflows".into());
     }
     Ok(Plan {
         parts: args.parts.clone(),
-        nodes: args.nodes.clone(),
+        nodes: if args.nodes.is_empty() { (3..=10).collect() } else { args.nodes.clone() },
         modes: if args.modes.is_empty() { MODES.to_vec() } else { args.modes.clone() },
-        tries: args.tries,
+        tries,
         conditions: Conditions {
             bits_per_second: u64::from(args.rate) * 1000,
             hop_latency: args.hop,
