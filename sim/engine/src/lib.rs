@@ -22,6 +22,7 @@ mod choice;
 mod coverage;
 mod diagram;
 mod explore;
+mod failover;
 mod generator;
 mod ghost;
 mod guard;
@@ -81,6 +82,7 @@ pub mod internals {
         };
     }
     pub use crate::{
+        failover::FailoverTimes,
         generator::{Profile, generate},
         guard::run_catching_panics,
         outcome::{CounterKind, MessageCounts, expectation_mismatch, first_ineffective_line},

@@ -87,6 +87,9 @@ oracles! {
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",
+    /// Whoever waits for something that has happened learns of it within one or two election timeouts: a watch, a claim
+    /// whose turn has come, an observer of an election, the users of an expired lease, an operator with a change.
+    Wakeup = "wakeup",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
     /// Load alone causes no election, and expires no session or lease that its owner refreshes.
@@ -191,6 +194,11 @@ impl Checks {
         for (count, other_count) in self.0.iter_mut().zip(&other.0) {
             *count += other_count;
         }
+    }
+
+    /// Counts one for each oracle that has checked something in `run`.
+    pub fn count_run(&mut self, run: &Checks) {
+        run.iter().filter(|(_, count)| *count > 0).for_each(|(oracle, _)| self.count(oracle));
     }
 
     pub fn get(&self, oracle: Oracle) -> u64 {

@@ -2,6 +2,7 @@
 
 use crate::{
     coverage::Coverage,
+    failover::Sample,
     oracle::{Checks, Violation},
     scenario::{Expect, MessageKind, Scenario},
 };
@@ -398,6 +399,8 @@ pub struct Outcome {
     pub sent: MessageCounts,
     /// The number of checks by each oracle.
     pub checks: Checks,
+    /// The times of the failovers in the calm stretch.
+    pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
     /// For each override, whether it was ever applied.

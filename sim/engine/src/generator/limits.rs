@@ -9,6 +9,8 @@ use iosdb_core::journal::segment_bytes_min;
 
 /// Estimated bytes per millisecond that locks and bank transfers add to the history. Most runs add less.
 const HISTORY_BYTES_PER_MS: u64 = 16;
+/// The usual length of the calm stretch in election timeouts. Locks add to the history during that time too.
+const CALM_TIMEOUTS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
 pub(super) fn set_boundary_values(draw: &mut Draw, scenario: &mut Scenario) {
@@ -50,8 +52,9 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 /// history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
+    let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);
     let lock_and_bank_bytes =
-        if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
+        if workload.lockers > 0 || workload.bank_clients > 0 { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
     let history = value * u64::from(workload.ops) + lock_and_bank_bytes;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);

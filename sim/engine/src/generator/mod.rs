@@ -23,12 +23,12 @@ mod repairs;
 mod single_faults;
 mod spared_core;
 
-use crate::scenario::{Action, ClaimKind, Cluster, Line, Order, Scenario, Workload};
+use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
-pub(crate) use draw::Draw;
 use draw::Substream;
+pub(crate) use draw::{Draw, round_to_two_digits};
 use faults::{
     corrupt_segment, exceed_fault_budget, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,
@@ -79,6 +79,8 @@ impl Profile {
 const GUIDED_ONE_IN: u64 = 2048;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
+/// The largest rate error of a clock, except in attacks on a leader lease.
+const QUARTZ_ERROR_PPM_MAX: u32 = 500;
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
@@ -89,6 +91,9 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut substream, &mut scenario);
             }
+            // After a load, the bounds of the oracles of progress depend on the backlog, not on election timeouts.
+            let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
+            scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load;
             scenario
         }
         Profile::Beyond => {
@@ -192,7 +197,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         lease(draw, &mut scenario);
     }
     scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
-    limit_locks(&mut scenario, has_lease || kinds.clock_jumps);
+    limit_locks(&mut scenario, kinds.clock_jumps);
     if scenario.workload.lockers > 0 {
         claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
     }
@@ -263,7 +268,7 @@ fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
 
 fn watches_and_locks(draw: &mut Draw, workload: &mut Workload) {
     workload.watches = if draw.coin() { draw.range(1, 4) as u8 } else { 0 };
-    workload.lockers = if draw.one_in(3) { draw.range(1, 4) as u8 } else { 0 };
+    workload.lockers = if draw.one_in(3) { 0 } else { draw.range(1, 4) as u8 };
 }
 
 fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
@@ -284,8 +289,9 @@ fn bank_clients(draw: &mut Draw) -> u8 {
 }
 
 /// The guarantees of client leases hold only while all clocks run at nearly the same rate.
-fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ: bool) {
-    if clocks_differ {
+fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, has_clock_jumps: bool) {
+    // A leader lease states the largest rate error of the scenario's clocks.
+    if has_clock_jumps || cluster.lease.is_some_and(|lease| lease.clock_error_ppm > QUARTZ_ERROR_PPM_MAX) {
         workload.lockers = 0;
     }
     if workload.needs_whole_history() {
@@ -377,7 +383,7 @@ pub(super) mod tests {
     use crate::{
         coverage::{CoverageCounts, Mark},
         outcome::Counter,
-        scenario::{Condition, Liveness, NodeSelector, check},
+        scenario::{Condition, NodeSelector, check},
     };
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
@@ -559,6 +565,7 @@ pub(super) mod tests {
         "claim=lease",
         "observers=",
         "claim_faults=on",
+        "\ncalm\n",
     ];
 
     #[test]

@@ -94,6 +94,8 @@ pub struct Scenario {
     pub run: Span,
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
+    /// Whether the liveness phase, if there is one, ends with measured failovers and a long time without faults.
+    pub has_calm_stretch: bool,
 }
 
 /// The expected result of a run.
@@ -319,6 +321,7 @@ impl Default for Scenario {
             overrides: Vec::new(),
             run: Span::secs(2),
             liveness: Liveness::Core { nodes: Vec::new(), within: Span::secs(20) },
+            has_calm_stretch: false,
         }
     }
 }

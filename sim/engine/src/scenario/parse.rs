@@ -30,7 +30,7 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 /// All directives: the first words of lines.
-const DIRECTIVES: [&str; 18] = [
+const DIRECTIVES: [&str; 19] = [
     "ios-scenario",
     "expect",
     "cluster",
@@ -49,6 +49,7 @@ const DIRECTIVES: [&str; 18] = [
     "set",
     "run",
     "liveness",
+    "calm",
 ];
 
 /// The maximum size of a scenario file in bytes.
@@ -140,6 +141,7 @@ impl Reader {
             "workload" => record(&mut scenario.workload, rest)?,
             "run" => scenario.run = span(rest.next("a length of time")?)?,
             "liveness" => scenario.liveness = liveness(rest)?,
+            "calm" => scenario.has_calm_stretch = true,
             _ => unreachable!("every directive is one of the table"),
         }
         Ok(())

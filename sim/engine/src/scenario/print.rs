@@ -63,6 +63,9 @@ impl fmt::Display for Scenario {
         if self.liveness != Scenario::default().liveness {
             writeln!(f, "{}", self.liveness)?;
         }
+        if self.has_calm_stretch {
+            writeln!(f, "calm")?;
+        }
         Ok(())
     }
 }

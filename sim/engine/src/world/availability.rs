@@ -188,6 +188,11 @@ impl Availability {
         self.members.iter().map(|activity| activity.waiting.len()).sum()
     }
 
+    /// When the latest disturbance of the member itself has ended, or will end.
+    pub(super) fn undisturbed_since(&self, id: NodeId) -> Time {
+        self.disturbed_until[usize::from(id.0) * (self.nodes + 1)]
+    }
+
     fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
         self.disturbed_until[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
     }
@@ -196,13 +201,18 @@ impl Availability {
 impl World {
     // ---- Disturbances.
 
+    /// Whether a message that is sent now is timely if it arrives at this time.
+    #[inline]
+    pub(super) fn is_timely(&self, arrives_at: Time) -> bool {
+        arrives_at <= self.now() + Span(self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR)
+    }
+
     /// Marks a link as disturbed if a message is late or lost.
     #[inline]
     pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, arrivals: Arrivals) {
         let now = self.queue.now();
-        let in_time = now + Span(self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR);
         match arrivals.iter().next() {
-            Some(at) if at <= in_time => {}
+            Some(at) if self.is_timely(at) => {}
             late => self.availability.disturb_link(from, to, late.unwrap_or(now)),
         }
     }
@@ -218,7 +228,7 @@ impl World {
 
     /// A set of members that contains a quorum of each phase and has been undisturbed since `since`. Empty if no such
     /// set is found.
-    fn healthy_set(&self, since: Time) -> NodeSet {
+    pub(super) fn healthy_set(&self, since: Time) -> NodeSet {
         let is_undisturbed = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
         let mut healthy: NodeSet =
             self.processes.iter().map(|process| process.id).filter(|id| is_undisturbed(*id, *id)).collect();
@@ -268,7 +278,7 @@ impl World {
     /// leader, or that a restarted member may have granted, delays the first attempt. If a new leader's first proposals
     /// are lost, the leader resends them a few at a time: for a window of 512, that takes longer than four attempts.
     /// Late duplicates of a dead leader's heartbeats also add time, because they make that leader seem alive.
-    fn election_bound(&self) -> Span {
+    pub(super) fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
         let options = &self.scenario.cluster.options;
@@ -344,6 +354,8 @@ impl World {
         self.observe_epochs(now);
         self.check_leadership(now, &running);
         self.check_answers(now);
+        self.check_waiters(now);
+        self.advance_calm(now);
     }
 
     fn check_leadership(&mut self, now: Time, running: &[Status]) {

@@ -355,9 +355,11 @@ impl World {
     fn step_client(&mut self, client_id: u8, input: ClientInput) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.client_outputs);
+        self.waiters.on_client_input(client_id, &input, now);
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
         self.fold_digest(outputs.len() as u64);
         for output in outputs.drain(..) {
+            self.waiters.on_client_output(client_id, &output, now);
             self.perform_for_client(client_id, output);
         }
         self.client_outputs = outputs;
@@ -615,6 +617,7 @@ impl World {
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
         client.watches.clear();
         self.end_claims(client_id);
+        self.waiters.disturb(client_id, self.queue.now());
         let client = &mut self.clients[usize::from(client_id)];
         client.held.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let held_begins = mem::take(&mut client.held);

@@ -39,6 +39,8 @@ impl World {
     fn disturb_receiver(&mut self, item: &Scheduled) {
         if let Scheduled::Deliver { from, to, .. } = item {
             self.availability.disturb_link(*from, *to, self.queue.now());
+        } else if let Some((client_id, _)) = self.link_of(item).and_then(|link| self.client_link(link)) {
+            self.waiters.disturb(client_id, self.queue.now());
         }
     }
 

@@ -396,7 +396,9 @@ impl World {
     #[inline]
     pub(super) fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.overrides_used);
-        leaves_at.map_or(Arrivals::FULL, |leaves_at| self.network.send(leaves_at, link, key, counters, used))
+        let arrivals = leaves_at.map_or(Arrivals::FULL, |at| self.network.send(at, link, key, counters, used));
+        self.observe_client_delay(link, arrivals);
+        arrivals
     }
 
     fn reply(
@@ -632,6 +634,8 @@ impl World {
         self.count_note(note);
         self.mark_note(id, note);
         self.check_overload_note(id, note);
+        self.observe_failover_note(note);
+        self.waiters.on_note(id, note);
         self.check(|ghost| ghost.on_note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);

@@ -231,6 +231,11 @@ impl FaultBudget {
         may_leave
     }
 
+    /// Makes a member stable again that [`FaultBudget::remove_stable_member`] has removed.
+    pub fn restore_stable_member(&mut self, id: NodeId) {
+        self.stable_members.insert(id);
+    }
+
     /// Records that an operation is durable. Returns the facts that have become durable with it.
     pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
         let DiskState { durability, records, damaged_identity_slots, snapshot, .. } =

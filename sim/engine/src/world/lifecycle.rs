@@ -297,6 +297,7 @@ impl World {
         }
         if was_paused {
             self.on_backpressure_change(client_id);
+            self.waiters.disturb(client_id, now);
         }
         self.schedule_client_timer(client_id);
     }

@@ -20,6 +20,8 @@
 //!   goal.)
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
 //!   the same applied index.
+//!
+//! A calm stretch may follow (`calm.rs`).
 
 use super::{
     Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
@@ -33,7 +35,7 @@ use crate::{
 use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
-const FINAL_OPERATIONS: u8 = 2;
+pub(super) const FINAL_OPERATIONS: u8 = 2;
 /// Bounds the number of events of a run, with an allowance for each simulated second, so that a message storm does not
 /// count as progress.
 const EVENTS_BASE: u64 = 2_000_000;
@@ -94,6 +96,11 @@ impl World {
         (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
         self.phase_start = self.progress();
         self.release_claims();
+        self.begin_final_operations();
+    }
+
+    /// Makes every client write and then read.
+    pub(super) fn begin_final_operations(&mut self) {
         for client_id in 0..self.scenario.cluster.clients {
             self.resume_client(client_id);
             self.clients[usize::from(client_id)].final_operations_left = FINAL_OPERATIONS;
@@ -176,6 +183,7 @@ impl World {
             let at = self.now() + RETRY_DELAY;
             self.queue.put(at, Class::Ready, Scheduled::FinalOperation { client: client_id });
         }
+        self.observe_failover_writes();
     }
 
     /// Whether all work that the liveness phase requires is done.

@@ -29,7 +29,8 @@
 //! | [`plan`], `faults` | triggers, and the effects of faults |
 //! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
-//! | `availability` | the availability oracle |
+//! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
+//! | `calm` | measured failovers and a long time without faults, at the end of the second phase |
 //! | `abstraction` | the cluster's state, abstracted from names and numbers |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the second phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
@@ -43,6 +44,7 @@ mod backups;
 mod bit_rot;
 mod bulk_lane;
 mod callers;
+mod calm;
 mod claims;
 pub mod client;
 mod client_driver;
@@ -76,6 +78,7 @@ mod subject;
 mod bank;
 mod trace;
 pub mod trace_event;
+mod waiters;
 mod watches;
 
 use crate::{
@@ -90,13 +93,15 @@ use crate::{
 use availability::Availability;
 use backups::BackupCopy;
 use bank::Ledger;
+use calm::Calm;
 use claims::ClaimLog;
 use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Time, client::ClientOutput, recover::Recovery, wire::Encoder,
+    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput, recover::Recovery,
+    wire::Encoder,
 };
 use message_budget::Progress;
 use meter::Meter;
@@ -113,6 +118,7 @@ use std::{
     sync::Arc,
 };
 use trace_event::{Listener, MessageId, TraceEvent};
+use waiters::Waiters;
 use watches::ChangeLog;
 
 pub fn run(scenario: &Scenario) -> Outcome {
@@ -149,6 +155,8 @@ pub struct World {
     connections: Vec<SimConnection>,
     budget: FaultBudget,
     availability: Availability,
+    waiters: Waiters,
+    calm: Calm,
     resources: Resources,
     overload: Overload,
     ghost: Option<Ghost>,
@@ -287,6 +295,7 @@ impl World {
         self.connections.clear();
         self.history = History::new();
         self.availability.reset(scenario.cluster.nodes);
+        (self.waiters, self.calm) = (Waiters::new(scenario), Calm::default());
         (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
         self.records.clear();
         self.change_log = ChangeLog::default();
@@ -371,9 +380,11 @@ impl World {
             let phase = self.phase;
             match phase {
                 Phase::Silence(_) if self.is_repaired() => self.end_silence(),
-                Phase::Liveness(_) if self.is_liveness_phase_done() => {
+                Phase::Liveness(_) if !self.calm.is_running() && self.is_liveness_phase_done() => {
                     self.check_message_budget();
-                    break;
+                    if !self.begin_calm() {
+                        break;
+                    }
                 }
                 _ => {}
             }
@@ -387,6 +398,11 @@ impl World {
 
     fn now(&self) -> Time {
         self.queue.now()
+    }
+
+    /// The length of this many election timeouts.
+    fn timeouts(&self, count: u64) -> Span {
+        self.scenario.cluster.options.election_timeout.times(count)
     }
 
     /// Records a violation, if it is the first.

@@ -185,10 +185,6 @@ impl World {
         self.overload.applies && self.phase == Phase::Safety
     }
 
-    fn timeouts(&self, count: u64) -> Span {
-        self.scenario.cluster.options.election_timeout.times(count)
-    }
-
     // ---- Observations.
 
     /// Records the start of a load.

@@ -20,7 +20,7 @@ use crate::{
     scenario::{Liveness, Target},
 };
 use iosdb_core::{
-    Index, Span,
+    Index, NodeId, Span,
     message::{Role, Status},
     service::Service,
 };
@@ -105,19 +105,27 @@ impl World {
         let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
         let random_member = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
         let node = leader.unwrap_or(random_member);
-        // A client notices a power loss only when an attempt times out, so that timeout must be short enough.
-        let Liveness::Core { within, .. } = self.scenario.liveness else { return };
-        let power = draw(1, 2) == 0 && self.scenario.cluster.client_retry.times(EXPIRY_DIVISOR) <= within;
+        let power = draw(1, 2) == 0 && self.clients_notice_power_loss();
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member, because a client could not learn of
         // one otherwise.
         let knows_another =
             |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
         let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);
+        self.calm.down_member = stays_down.then_some(node);
+        self.crash_stable_member(node, power, restart_after.filter(|_| !stays_down));
+    }
+
+    /// A client notices a power loss only when an attempt times out, so that timeout must be short enough.
+    pub(super) fn clients_notice_power_loss(&self) -> bool {
+        self.must_expire(self.scenario.cluster.client_retry)
+    }
+
+    pub(super) fn crash_stable_member(&mut self, node: NodeId, power: bool, restart_after: Option<Span>) {
         self.outcome.counters.count(Counter::CrashesAfterRepair);
         if self.listener.is_some() {
             self.trace(TraceEvent::Crashed { node, power });
         }
-        self.stop(node, power, restart_after.filter(|_| !stays_down));
+        self.stop(node, power, restart_after);
     }
 }

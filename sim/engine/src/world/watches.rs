@@ -5,7 +5,9 @@
 //! all guarantees: order, no repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
 //! The changes themselves must be consistent: each replaces the entry that the previous change of its key wrote.
 
-use super::{World, bank::is_bank_key, claims::is_claim_key, event_queue::Class, scheduled::Scheduled};
+use super::{
+    World, bank::is_bank_key, claims::is_claim_key, client::SimClient, event_queue::Class, scheduled::Scheduled,
+};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use bytes::Bytes;
 use iosdb_checker::history::{self, LeftOut};
@@ -19,7 +21,7 @@ use iosdb_store::{Event, Keys, List, Metadata, Pair, Watch};
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
-const CONSUME_DELAY_MAX: Span = Span::millis(20);
+pub(super) const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
 /// The changes of the store, as reported by the first member that executed them.
 #[derive(Debug)]
@@ -289,12 +291,16 @@ impl World {
 
     /// The clients with a watch that has not yet received all its events.
     pub(super) fn lagging_watchers(&self) -> impl Iterator<Item = u8> {
+        self.clients.iter().filter(|client| self.lagging_watches(client).next().is_some()).map(|client| client.id)
+    }
+
+    /// The watches of a client that have not yet received all their events, each with its next revision.
+    pub(super) fn lagging_watches(&self, client: &SimClient) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
             self.change_log.matching(filter, watch.next, self.change_log.next).next().is_some()
         };
-        let lagging = self.clients.iter().filter(move |client| client.watches.values().any(is_lagging));
-        lagging.map(|client| client.id)
+        client.watches.iter().filter(move |(_, watch)| is_lagging(watch)).map(|(id, watch)| (*id, watch.next))
     }
 }
 

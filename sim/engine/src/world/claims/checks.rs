@@ -67,7 +67,18 @@ impl ClaimLog {
     }
 
     pub(super) fn has_stale_observer(&self) -> bool {
-        self.observers.values().any(|seen| !seen.has_reported || self.leaders.get(seen.index) != self.leaders.last())
+        self.observers.keys().any(|client_id| self.is_stale_observer(*client_id))
+    }
+
+    /// Whether this observer has not reported the current state of the election.
+    pub(super) fn is_stale_observer(&self, client_id: u8) -> bool {
+        let seen = self.observers[&client_id];
+        !seen.has_reported || self.leaders.get(seen.index) != self.leaders.last()
+    }
+
+    /// Whether this is one of the `count` oldest keys of the queue.
+    pub(super) fn is_among_oldest(&self, key: &[u8], count: u8) -> bool {
+        self.queue.iter().take(usize::from(count)).any(|entry| entry.fence.key == key)
     }
 
     /// Applies a change to the queue. Returns the value that it replaces.

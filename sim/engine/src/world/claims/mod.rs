@@ -8,8 +8,10 @@
 mod checks;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 pub use checks::ClaimLog;
+pub(super) use waits::RecipeWait;
 
 use super::{Phase, World, clock::Clock, event_queue::Class, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::{
@@ -30,6 +32,7 @@ use iosdb_store::{
     List, Operation, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
+use waits::RequestLog;
 
 /// The name of the lock, election or semaphore.
 const CLAIM_NAME: &str = "lock";
@@ -74,6 +77,7 @@ struct RunningRecipe<R> {
     clock: Clock,
     /// The deadline of the most recently set timer.
     timer: Option<Time>,
+    requests: RequestLog,
 }
 
 #[derive(Debug)]
@@ -108,13 +112,17 @@ pub enum ClaimStep {
 
 impl<R: Recipe> RunningRecipe<R> {
     fn new(recipe: R, skew: i64) -> Self {
-        Self { recipe, clock: Clock::new(Time::ZERO, Time::ZERO, skew), timer: None }
+        Self { recipe, clock: Clock::new(Time::ZERO, Time::ZERO, skew), timer: None, requests: RequestLog::default() }
     }
 
     /// Returns the outputs, and the simulated time for a new timer.
     fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
         let (local, mut outputs) = (self.clock.at(now), Vec::new());
+        if let RecipeInput::Outcome { request, .. } = &input {
+            self.requests.on_outcome(*request);
+        }
         self.recipe.step(local, input, &mut outputs);
+        outputs.iter().for_each(|output| self.requests.on_output(output));
         let deadline = self.recipe.deadline();
         assert!(deadline.is_none_or(|at| at > local), "a recipe's deadline in the past would spin its driver");
         let timer = deadline.filter(|at| self.timer.replace(*at) != Some(*at));
@@ -136,6 +144,22 @@ impl World {
             self.claim_log.begin_observing(client_id);
             self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
+    }
+
+    /// Makes the lockers compete again, in the calm stretch.
+    pub(super) fn resume_claims(&mut self) {
+        let lockers = self.scenario.workload.lockers.min(self.scenario.cluster.clients);
+        (0..lockers).for_each(|client_id| self.schedule_claim(client_id));
+    }
+
+    /// Whether lockers begin new claims and hold them for a while.
+    fn are_claims_contested(&self) -> bool {
+        self.phase == Phase::Safety || self.calm.is_running()
+    }
+
+    /// Whether the cluster has healed, and all claims are to end.
+    fn are_claims_ending(&self) -> bool {
+        matches!(self.phase, Phase::Liveness(_)) && !self.calm.is_running()
     }
 
     /// Drops the claim of a client whose process has died.
@@ -186,8 +210,10 @@ impl World {
     /// Processes an event for a recipe. Returns the inputs for the client.
     pub(super) fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
         let (id, input) = match step {
-            // The client was paused when the safety phase ended.
-            ClaimStep::Begin if self.phase != Phase::Safety => return Vec::new(),
+            // The step was scheduled in an earlier phase.
+            ClaimStep::Begin if !self.are_claims_contested() || self.recipes(client_id).claim.is_some() => {
+                return Vec::new();
+            }
             ClaimStep::Begin => (self.new_claim(client_id), RecipeInput::Wake),
             ClaimStep::Input(id, input) => (id, input),
             ClaimStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
@@ -306,7 +332,7 @@ impl World {
     }
 
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
-        let (now, is_healed) = (self.now(), matches!(self.phase, Phase::Liveness(_)));
+        let (now, is_ending) = (self.now(), self.are_claims_ending());
         sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
@@ -328,7 +354,7 @@ impl World {
                 self.stop_holding(client_id);
             }
             Report::Retrying { .. } => {
-                if let Some(claim) = self.recipes(client_id).claim.as_mut().filter(|claim| is_healed && claim.id == id)
+                if let Some(claim) = self.recipes(client_id).claim.as_mut().filter(|claim| is_ending && claim.id == id)
                 {
                     claim.failures = claim.failures.saturating_add(1);
                     if claim.failures == FAILURES_MAX {
@@ -353,9 +379,9 @@ impl World {
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(client_id, holding) {
-            let is_healed = matches!(self.phase, Phase::Liveness(_));
+            let is_ending = self.are_claims_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim is held");
-            let hold_time = if is_healed { Span::ZERO } else { claim.hold_time };
+            let hold_time = if is_ending { Span::ZERO } else { claim.hold_time };
             claim.fence = fence;
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
             let choose = self.choose;
@@ -395,7 +421,7 @@ impl World {
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
             self.check_released(client_id, &fence);
         }
-        if self.phase == Phase::Safety {
+        if self.are_claims_contested() {
             self.schedule_claim(client_id);
         }
     }

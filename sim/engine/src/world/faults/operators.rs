@@ -65,6 +65,7 @@ impl World {
         self.outcome.marks.record_request(&request);
         self.check(|ghost| ghost.on_request(node, OPERATOR, &request));
         self.availability.on_request(node, OPERATOR, &request, self.queue.now());
+        self.waiters.on_operator_request();
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 

@@ -1,0 +1,243 @@
+//! The calm stretch: single faults in a healed cluster, and then enough time without faults for the oracles of
+//! progress.
+//!
+//! In the safety phase, faults usually follow each other faster than the bounds of `availability` and `wakeup` run out.
+//! So a scenario with the directive `calm` continues after its liveness phase has succeeded:
+//! 1. If the cluster can do without its leader, the leader's process crashes, and every client begins a write. When all
+//!    are answered, the member restarts. Then the same happens with a power loss. The times of both failovers are
+//!    measured ([`crate::failover`]).
+//! 2. Clients work at a slow pace, until a healthy set has been undisturbed for the whole bound on elections.
+//! 3. All work must finish again, as at the end of the liveness phase.
+//!
+//! Recipes compete for their lock all the time. The members that are not stable keep their faults.
+
+use super::{Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled};
+use crate::{
+    failover::{LeaderFault, Milestone, Sample},
+    scenario::{Liveness, Target},
+};
+use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
+
+/// Election timeouts that the members get to catch up before a failover. If they need longer, there is no failover.
+const CATCH_UP_TIMEOUTS_MAX: u64 = 8;
+/// The shortest time without faults, in election timeouts.
+const QUIET_TIMEOUTS_MIN: u64 = 4;
+/// The longest time without faults, in election timeouts. A longer bound on elections is not waited for.
+const QUIET_TIMEOUTS_MAX: u64 = 24;
+/// The number of operations that clients begin in an election timeout without faults.
+const OPERATIONS_PER_TIMEOUT: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Calm {
+    stage: Stage,
+    stage_began_at: Time,
+    /// The stable member that has crashed after the repair, and has stayed down.
+    pub(super) down_member: Option<NodeId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Stage {
+    #[default]
+    NotBegun,
+    /// The leader fails once all voters have executed this index.
+    CatchUp {
+        fault: LeaderFault,
+        index: Index,
+    },
+    /// The leader has failed. `awaited` is the next milestone to measure.
+    Failover {
+        fault: LeaderFault,
+        old_leader: NodeId,
+        awaited: Option<Milestone>,
+    },
+    Quiet {
+        operations_begun: u64,
+    },
+    Over,
+}
+
+impl Calm {
+    pub(super) fn is_running(&self) -> bool {
+        !matches!(self.stage, Stage::NotBegun | Stage::Over)
+    }
+}
+
+impl World {
+    /// Begins the calm stretch, if the scenario has one that has not begun yet. Returns whether it began.
+    pub(super) fn begin_calm(&mut self) -> bool {
+        if !self.scenario.has_calm_stretch || self.calm.stage != Stage::NotBegun {
+            return false;
+        }
+        (self.settles_at, self.catch_up_index) = (None, None);
+        let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
+        if let Some(id) = self.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable()) {
+            self.budget.restore_stable_member(id);
+            self.start(id);
+        }
+        self.prepare_failover(Some(LeaderFault::Crash));
+        self.phase_start = self.progress();
+        (0..self.scenario.cluster.clients).for_each(|client_id| self.resume_client(client_id));
+        self.resume_claims();
+        true
+    }
+
+    fn enter_stage(&mut self, stage: Stage) {
+        let Liveness::Core { within, .. } = self.scenario.liveness else { return };
+        let longest_stage = if stage == Stage::Over { Span::ZERO } else { self.timeouts(QUIET_TIMEOUTS_MAX) };
+        (self.calm.stage, self.calm.stage_began_at) = (stage, self.now());
+        self.phase = Phase::Liveness(self.now() + longest_stage + within);
+    }
+
+    /// Waits for the failover with this fault, or begins the time without faults if there can be no such failover.
+    fn prepare_failover(&mut self, fault: Option<LeaderFault>) {
+        let is_noticed = |fault: &LeaderFault| *fault == LeaderFault::Crash || self.clients_notice_power_loss();
+        let can_lose_leader = self.expendable_leader(self.budget.stable_members()).is_some();
+        let index = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
+        self.enter_stage(match fault.filter(|fault| can_lose_leader && is_noticed(fault)) {
+            Some(fault) => Stage::CatchUp { fault, index },
+            None => Stage::Quiet { operations_begun: 0 },
+        });
+    }
+
+    fn are_all_running_members_stable(&self) -> bool {
+        let stable = self.budget.stable_members();
+        self.processes.iter().all(|process| !process.is_running() || stable.contains(process.id))
+    }
+
+    /// The leader, if the other `voters` can replace it and no faulty member could take part in that election.
+    fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
+        let leader = self.resolve(Target::Leader, None)?;
+        let (others, quorums) = (voters.without(leader), self.latest_configuration().quorums());
+        let can_be_replaced = quorums.has_phase1_quorum(others)
+            && quorums.has_phase2_quorum(others)
+            && !self.clients.is_empty()
+            && self.clients.iter().all(|client| client.members.iter().any(|id| others.contains(*id)));
+        (can_be_replaced && self.are_all_running_members_stable()).then_some(leader)
+    }
+
+    /// The stable voters, if each of them follows a leader, has an intact log, and has executed `index`.
+    fn caught_up_voters(&self, index: Index) -> Option<NodeSet> {
+        let mut voters = NodeSet::EMPTY;
+        for id in self.budget.stable_members().iter() {
+            let Process { node, .. } = &self.processes[usize::from(id.0)];
+            let node = node.as_ref().filter(|node| node.epoch() == self.last_epoch())?;
+            let status = node.status();
+            if status.leader.is_none() || status.applied < index || status.log_incomplete || status.unknown > 0 {
+                return None;
+            }
+            if node.votes() {
+                voters.insert(id);
+            }
+        }
+        Some(voters)
+    }
+
+    /// Takes the next step of the calm stretch, if one is due.
+    pub(super) fn advance_calm(&mut self, now: Time) {
+        let elapsed = now.since(self.calm.stage_began_at);
+        match self.calm.stage {
+            // Clients and links get one election timeout to settle.
+            Stage::CatchUp { fault, index } if elapsed >= self.timeouts(1) => {
+                match self.caught_up_voters(index).and_then(|voters| self.expendable_leader(voters)) {
+                    Some(leader) => self.begin_failover(fault, leader),
+                    None if elapsed >= self.timeouts(CATCH_UP_TIMEOUTS_MAX) => self.prepare_failover(None),
+                    None => {}
+                }
+            }
+            Stage::Failover { fault, old_leader, .. }
+                if self.clients.iter().all(|client| client.final_operations_left == 0) =>
+            {
+                self.start(old_leader);
+                self.prepare_failover((fault == LeaderFault::Crash).then_some(LeaderFault::PowerLoss));
+            }
+            Stage::Quiet { .. } if self.is_quiet_time_over(now, elapsed) => {
+                self.enter_stage(Stage::Over);
+                self.release_claims();
+            }
+            Stage::Quiet { operations_begun }
+                if elapsed.times(OPERATIONS_PER_TIMEOUT) >= self.timeouts(operations_begun) =>
+            {
+                self.calm.stage = Stage::Quiet { operations_begun: operations_begun + 1 };
+                self.begin_quiet_operation(operations_begun);
+            }
+            Stage::NotBegun | Stage::CatchUp { .. } | Stage::Failover { .. } | Stage::Quiet { .. } | Stage::Over => {}
+        }
+    }
+
+    fn is_quiet_time_over(&self, now: Time, elapsed: Span) -> bool {
+        let (bound, longest) = (self.election_bound(), self.timeouts(QUIET_TIMEOUTS_MAX));
+        elapsed >= self.timeouts(QUIET_TIMEOUTS_MIN)
+            && (bound > longest || elapsed >= longest || !self.healthy_set(now - bound).is_empty())
+    }
+
+    /// Clients take turns. A client that still waits for an operation skips its turn.
+    fn begin_quiet_operation(&mut self, turn: u64) {
+        let position = (turn as usize).checked_rem(self.clients.len());
+        let client = position.map(|position| &mut self.clients[position]);
+        let Some(client) = client.filter(|client| client.pending.is_empty()) else { return };
+        client.operations_generated += 1;
+        let item = Scheduled::BeginOperation { client: client.id, number: client.operations_generated };
+        self.queue.put(self.queue.now(), Class::Ready, item);
+    }
+
+    fn begin_failover(&mut self, fault: LeaderFault, old_leader: NodeId) {
+        self.enter_stage(Stage::Failover { fault, old_leader, awaited: Some(Milestone::Leader) });
+        self.crash_stable_member(old_leader, fault == LeaderFault::PowerLoss, None);
+        self.begin_final_operations();
+    }
+
+    /// Measures the election of a failover.
+    #[inline]
+    pub(super) fn observe_failover_note(&mut self, note: &Note) {
+        if let Note::WindowOpened { .. } = note {
+            self.reach_milestone(Milestone::Leader, Some(Milestone::Writes));
+        }
+    }
+
+    /// Measures the outage of a failover, once the last client has the answer to its write.
+    pub(super) fn observe_failover_writes(&mut self) {
+        if self.clients.iter().all(|client| client.final_operations_left < FINAL_OPERATIONS) {
+            self.reach_milestone(Milestone::Writes, None);
+        }
+    }
+
+    fn reach_milestone(&mut self, milestone: Milestone, next: Option<Milestone>) {
+        let (elapsed, timeout) = (self.now().since(self.calm.stage_began_at), self.timeouts(1));
+        if let Stage::Failover { fault, awaited, .. } = &mut self.calm.stage
+            && *awaited == Some(milestone)
+        {
+            *awaited = next;
+            self.outcome.failovers.push(Sample::new(*fault, milestone, elapsed, timeout));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Oracle, Outcome, failover::FailoverTimes, world::run};
+
+    fn run_with(lines: &str) -> Outcome {
+        let outcome = run(&format!("ios-scenario 1\nrun 100ms\n{lines}\n").parse().unwrap());
+        assert_eq!(outcome.violation, None);
+        outcome
+    }
+
+    #[test]
+    fn the_calm_stretch_outlasts_the_bound_on_elections() {
+        let elections_checked = |lines| run_with(lines).checks.get(Oracle::Availability) > 0;
+        assert!(!elections_checked("cluster nodes=2"));
+        assert!(elections_checked("cluster nodes=2\ncalm"));
+    }
+
+    #[test]
+    fn failovers_are_measured_if_the_cluster_can_lose_its_leader() {
+        assert_eq!(run_with("cluster nodes=2\ncalm").failovers, []);
+        let mut times = FailoverTimes::default();
+        times.add(&run_with("cluster nodes=3\ncalm").failovers);
+        let median = |name: &str| times.percentile(name, 50).expect(name);
+        // Followers notice a crash by their broken links, but a power loss only by their election timeout.
+        assert!(median("crash_to_leader") < 100 && median("power_loss_to_leader") > 50);
+        assert!(median("crash_to_leader") <= median("crash_to_writes"));
+        assert!(median("power_loss_to_leader") <= median("power_loss_to_writes"));
+    }
+}

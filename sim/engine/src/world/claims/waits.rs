@@ -1,0 +1,94 @@
+//! Finds the recipes that wait for something that has happened, for the oracle `wakeup`.
+
+use super::{Recipes, SimClaim};
+use crate::world::{World, client::SimClient};
+use bytes::Bytes;
+use iosdb_core::client::OperationId;
+use iosdb_store::{
+    Keys, List, Operation,
+    recipes::{RecipeOutput, Report},
+};
+
+/// A recipe that has a reason to act, but no pending request. `attempts_ended` is that of its [`RequestLog`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::world) enum RecipeWait {
+    /// It is the turn of the claim with this id.
+    Claim { id: u64, attempts_ended: u64 },
+    /// The election differs from the observer's last report.
+    Observer { attempts_ended: u64 },
+}
+
+/// The requests of a recipe, as its driver sees them.
+#[derive(Debug, Default)]
+pub(super) struct RequestLog {
+    pending_refreshes: Vec<OperationId>,
+    /// The pending requests other than refreshes.
+    pending: Vec<OperationId>,
+    /// The number of requests that have ended. Successful refreshes do not count, because a waiting claim keeps
+    /// refreshing its lease whether or not it is stuck.
+    attempts_ended: u64,
+    /// The key with which a claim has last tried to enter the queue.
+    queue_key: Option<Bytes>,
+}
+
+impl RequestLog {
+    pub(super) fn on_outcome(&mut self, request: OperationId) {
+        self.attempts_ended += u64::from(self.pending.contains(&request));
+        self.pending.retain(|pending| *pending != request);
+        self.pending_refreshes.retain(|pending| *pending != request);
+    }
+
+    pub(super) fn on_output(&mut self, output: &RecipeOutput) {
+        match output {
+            RecipeOutput::Submit { request, payload, .. } if iosdb_store::is_refresh(payload) => {
+                self.pending_refreshes.push(*request);
+            }
+            RecipeOutput::Submit { request, payload, .. } => {
+                self.pending.push(*request);
+                self.queue_key = compared_key(payload).or(self.queue_key.take());
+            }
+            RecipeOutput::Report(Report::Retrying { .. }) => self.attempts_ended += 1,
+            _ => {}
+        }
+    }
+
+    /// The number of requests that have ended; `None` while a request other than a refresh is pending.
+    fn idle_after(&self) -> Option<u64> {
+        self.pending.is_empty().then_some(self.attempts_ended)
+    }
+}
+
+/// The key in the condition of a transaction. Every transaction of a claim compares the claim's own key.
+fn compared_key(payload: &[u8]) -> Option<Bytes> {
+    let Operation::If { compares, .. } = List::<Operation<'_>>::new(payload).items().next()? else { return None };
+    let Keys::One(key) = compares.items().next()?.keys else { return None };
+    Some(Bytes::copy_from_slice(key))
+}
+
+impl Recipes {
+    /// The claim, if it is neither held nor over.
+    fn waiting_claim(&self) -> Option<&SimClaim> {
+        self.claim.as_ref().filter(|claim| claim.fence.is_none() && claim.ended_at.is_none())
+    }
+
+    pub(in crate::world) fn has_waiter(&self) -> bool {
+        self.observer.is_some() || self.waiting_claim().is_some()
+    }
+
+    pub(in crate::world) fn is_refreshing(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| !claim.running.requests.pending_refreshes.is_empty())
+    }
+}
+
+impl World {
+    pub(in crate::world) fn recipe_waits(&self, client: &SimClient) -> impl Iterator<Item = RecipeWait> + use<> {
+        let permits = self.scenario.workload.claim.permits();
+        let claim = client.recipes.waiting_claim().and_then(|SimClaim { running, id, .. }| {
+            let is_its_turn = self.claim_log.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
+            is_its_turn.then_some(RecipeWait::Claim { id: *id, attempts_ended: running.requests.idle_after()? })
+        });
+        let observer = client.recipes.observer.as_ref().filter(|_| self.claim_log.is_stale_observer(client.id));
+        let attempts_ended = observer.and_then(|running| running.requests.idle_after());
+        claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }))
+    }
+}

@@ -1,0 +1,62 @@
+//! Tests that each rule fires when a waiter of a healthy cluster is not woken up, and only while its path is healthy.
+
+use super::*;
+use crate::world::scheduled::Scheduled;
+
+/// Runs a healthy cluster, and discards the items that `is_lost` selects after two seconds. The oracle does not learn
+/// of these losses, so they look like lost wake-ups. Returns the text of the violation.
+fn violation(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<String> {
+    let text = format!("ios-scenario 1\nseed 5\n{lines}\nrun 8s\nliveness off\n");
+    let mut world = World::default();
+    world.reset(&text.parse().unwrap());
+    world.begin();
+    while world.outcome.violation.is_none()
+        && let Some(item) = world.queue.take(Time(world.scenario.run.0))
+    {
+        if world.now() < Time(Span::secs(2).0) || !is_lost(&world, &item) {
+            world.process_item(item);
+        }
+        world.check_availability();
+    }
+    assert!(world.outcome.checks.get(Oracle::Wakeup) > 0);
+    world.outcome.violation.inspect(|found| assert_eq!(found.oracle, Oracle::Wakeup, "{found}")).map(|found| found.text)
+}
+
+/// Clients that do not notice a silent watch during the run.
+const CLUSTER: &str = "cluster clients=3 heartbeat=10ms election_timeout=100ms client_retry=20s client_deadline=20s";
+const WATCHES: &str = "workload ops=400 keys=2 watches=2 think=10ms..50ms";
+
+fn is_event(_: &World, item: &Scheduled) -> bool {
+    matches!(item, Scheduled::Response { response: ClientResponse::Events { .. }, .. })
+}
+
+#[test]
+fn a_client_must_learn_of_what_it_waits_for() {
+    for (workload, expected) in [
+        (WATCHES, "has an event"),
+        ("workload lockers=3", "the turn of its claim"),
+        ("workload lockers=3 claim=semaphore:2", "the turn of its claim"),
+        ("workload lockers=1 claim=election observers=1", "the election has changed"),
+    ] {
+        let lines = format!("{CLUSTER}\n{workload}");
+        assert_eq!(violation(&lines, |_, _| false), None);
+        let text = violation(&lines, is_event).expect(workload);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn a_client_on_a_disturbed_path_may_wait() {
+    let clog = "at 2s clog n0>c0 n1>c0 n2>c0";
+    assert_eq!(violation(&format!("{CLUSTER}\n{WATCHES}\n{clog}"), |_, _| false), None);
+}
+
+#[test]
+fn an_idle_leader_must_end_a_lease() {
+    // The only member gets no further input, not even from its timer.
+    let lines = "cluster nodes=1 heartbeat=10ms election_timeout=100ms\nworkload lockers=1 claim=lease lease=1s\n\
+                 at 1900ms pause c0\nat 2s c1 get k\nat 3s c1 get k\nat 4s c1 get k\nat 5s c1 get k";
+    assert_eq!(violation(lines, |_, _| false), None);
+    let text = violation(lines, |_, _| true).expect("the lease outlives its time");
+    assert!(text.contains("a lease had to expire"), "{text}");
+}
