@@ -3,7 +3,7 @@
 use crate::report::ViolationRecord;
 use iosdb_sim::{
     FailedRun, Oracle,
-    internals::{Profile, SHRINK_BUDGET_EVENTS, shrink, world::World},
+    internals::{SHRINK_BUDGET_EVENTS, shrink, world::World},
 };
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,8 @@ const SHRUNK_MAX: usize = 3;
 /// Saves failures as scenario files.
 pub struct FailureSaver {
     folder: PathBuf,
-    profile: Profile,
+    /// The profile or the scenario file that the seeds stand for.
+    source_name: String,
     /// How many more failures may be shrunk.
     shrinks_left: usize,
     /// The properties for which a failure was shrunk.
@@ -25,16 +26,16 @@ pub struct FailureSaver {
 }
 
 impl FailureSaver {
-    /// Saves the failures of `profile` in `folder`, and shrinks them if `should_shrink` is set.
-    pub fn new(folder: &Path, profile: Profile, should_shrink: bool) -> Self {
+    /// Saves the failures of a profile or a scenario file in `folder`, and shrinks them if `should_shrink` is set.
+    pub fn new(folder: &Path, source_name: String, should_shrink: bool) -> Self {
         let shrinks_left = if should_shrink { SHRUNK_MAX } else { 0 };
-        Self { folder: folder.to_path_buf(), profile, shrinks_left, shrunk_properties: BTreeSet::new() }
+        Self { folder: folder.to_path_buf(), source_name, shrinks_left, shrunk_properties: BTreeSet::new() }
     }
 
     pub fn save(&mut self, failure: &FailedRun) -> Result<ViolationRecord, String> {
         let FailedRun { seed, scenario, violation } = failure;
-        let found_by = format!("{} seed {seed}", self.profile.name());
-        let name = format!("{}-{seed}-{}", self.profile.name(), violation.oracle);
+        let found_by = format!("{} seed {seed}", self.source_name);
+        let name = format!("{}-{seed}-{}", self.source_name, violation.oracle);
         let file = self.folder.join(format!("{name}.ios"));
         write(&file, &scenario.with_story(&format!("Found by {found_by}: {violation}")))?;
         let mut small = None;

@@ -9,6 +9,8 @@ mod diagram_command;
 mod endurance_command;
 mod explore_command;
 mod failing;
+mod failover_command;
+mod floors;
 mod overview;
 mod planted;
 mod planted_command;
@@ -24,6 +26,7 @@ use clap::{Parser, Subcommand};
 use diagram_command::DiagramArgs;
 use endurance_command::EnduranceArgs;
 use explore_command::ExploreArgs;
+use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
     Counter, Oracle, Scenario,
@@ -76,12 +79,16 @@ enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// List the situations and counters that none of these JSON reports has reached; succeeds if there are none
+    /// List the share of seeds in which each oracle checks something, and the situations and counters that none of
+    /// these JSON reports has reached; succeeds if each share reaches its floor and nothing is unreached
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
+    /// Compare the median and the 99th percentile of the time of a failover with committed figures; succeeds if they
+    /// are close
+    Failover(FailoverArgs),
     /// Print the scenario of a seed as text
     Show {
         /// The seed of the scenario
@@ -138,6 +145,7 @@ fn main() -> ExitCode {
         Some(Command::Replay { files, seed }) => replay(&files, &seed),
         Some(Command::Merge { files }) => merge(&files),
         Some(Command::Covers { files }) => covers(&files),
+        Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
             print(&generate(profile, seed.or(named_seed).expect("one is required")).to_string());
             Ok(EXIT_OK)
@@ -258,12 +266,13 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
     Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
+fn read_report(file: &Path) -> Result<Summary, String> {
+    let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    serde_json::from_str(&text).map_err(|error| format!("{} is not a report of a sweep: {error}", file.display()))
+}
+
 fn reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
-    let report = |file: &PathBuf| {
-        let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-        serde_json::from_str(&text).map_err(|error| format!("{} is not a report of a sweep: {error}", file.display()))
-    };
-    files.iter().map(report).collect()
+    files.iter().map(|file| read_report(file)).collect()
 }
 
 fn merge(files: &[PathBuf]) -> Result<u8, String> {
@@ -273,14 +282,17 @@ fn merge(files: &[PathBuf]) -> Result<u8, String> {
 }
 
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
-    let missed = report::uncovered(&reports(files)?);
+    let reports = reports(files)?;
+    let (shares, reaches_floors) = floors::table(&reports);
+    print(&shares);
+    let missed = report::uncovered(&reports);
     for (name, about) in &missed {
         print(&format!("never reached: {name:<24}{}\n", about.trim()));
     }
     if missed.is_empty() {
         print("every situation and every counter was reached\n");
     }
-    Ok(if missed.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
+    Ok(if missed.is_empty() && reaches_floors { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn list() -> String {

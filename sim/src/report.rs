@@ -1,9 +1,10 @@
 //! Reports: of a single run as text, and of a campaign as text and JSON.
 
+use crate::failover_command::Percentiles;
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
-        CounterKind, MessageCounts, coverage,
+        CounterKind, FailoverTimes, MessageCounts, coverage,
         sweep::{Campaign, Shard},
     },
 };
@@ -126,11 +127,15 @@ pub struct Summary {
     pub operations: u64,
     /// Failed runs, sorted by seed.
     pub violations: Vec<ViolationRecord>,
-    /// Every [`Counter`] by name, and `check_ORACLE` for the number of checks by each oracle.
+    /// Every [`Counter`] by name, `check_ORACLE` for the number of checks by each oracle, and `runs_check_ORACLE` for
+    /// the number of runs in which it checked something.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
+    /// Histograms of the times of failovers, in hundredths of an election timeout.
+    #[serde(default)]
+    pub failovers: FailoverTimes,
     /// The range of seeds, as `A..B`.
     pub seeds: String,
     /// The shard, as `K/M`; merged shards as `K+L/M`.
@@ -158,13 +163,15 @@ impl Summary {
         let counters = campaign.counters.iter().map(|(counter, count)| (counter.name().to_string(), count));
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
         let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
+        let checked_runs = campaign.checked_runs.iter().map(|(oracle, runs)| (checked_runs_name(oracle), runs));
         Self {
             clusters: campaign.runs,
             events: campaign.events,
             operations: campaign.operations,
             violations,
-            counters: counters.chain(sent).chain(checks).collect(),
+            counters: counters.chain(sent).chain(checks).chain(checked_runs).collect(),
             marks: campaign.coverage.iter().collect(),
+            failovers: campaign.failovers.clone(),
             seeds: format!("{}..{}", seeds.start, seeds.end),
             shard: format!("{}/{}", shard.index, shard.of),
             wall_s,
@@ -224,6 +231,7 @@ impl Summary {
         self.events += other.events;
         self.operations += other.operations;
         self.violations.extend(other.violations.iter().cloned());
+        self.failovers.merge(&other.failovers);
         self.checking_share = self.checking_share.or(other.checking_share);
         for (mine, theirs) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
             for (name, count) in theirs {
@@ -232,6 +240,12 @@ impl Summary {
         }
         self.digest = format!("{:016x}", parse_digest(&self.digest)?.wrapping_add(parse_digest(&other.digest)?));
         Ok(())
+    }
+
+    /// The percentage of runs in which an oracle checked something.
+    pub fn checked_percent(&self, oracle: Oracle) -> f64 {
+        let runs = self.counters.get(&checked_runs_name(oracle)).copied().unwrap_or(0);
+        100.0 * runs as f64 / self.clusters.max(1) as f64
     }
 
     /// The report as text.
@@ -253,6 +267,12 @@ impl Summary {
         }
         table("sent", &mut MessageCounts::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
         table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_name(*oracle))));
+        for (row, (name, samples)) in self.failovers.counts().enumerate() {
+            let Some(Percentiles { median, p99 }) = Percentiles::of(&self.failovers, name) else { continue };
+            let title = if row == 0 { "failover" } else { "" };
+            text +=
+                &format!("{title:<9} {name:<24}median {median:.2}, p99 {p99:.2} election timeouts ({samples} runs)\n");
+        }
         for violation in &self.violations {
             let ViolationRecord { seed, oracle, .. } = violation;
             writeln!(text, "seed {seed}: VIOLATION of {oracle}, saved as {violation}")
@@ -279,6 +299,10 @@ fn sent_name(kind: &str) -> String {
 
 fn check_name(oracle: Oracle) -> String {
     format!("check_{}", oracle.name().replace('-', "_"))
+}
+
+fn checked_runs_name(oracle: Oracle) -> String {
+    format!("runs_{}", check_name(oracle))
 }
 
 fn rate(count: u64, seconds: f64) -> f64 {
@@ -344,7 +368,7 @@ mod tests {
     }
 
     fn summary(shard: Shard) -> Summary {
-        let sweep = Sweep { profile: iosdb_sim::internals::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
+        let sweep = Sweep { source: iosdb_sim::internals::Profile::Calm.into(), seeds: 0..9, shard, jobs: 1 };
         let campaign = sweep.run(&|| FakeRunner, &|| false, &|_| {});
         let scenario = format!("seed-{}.ios", shard.index);
         let violated = ViolationRecord { seed: shard.index, oracle: "window".into(), scenario, small: None };
@@ -380,11 +404,12 @@ mod tests {
         keys.sort_unstable();
         assert_eq!(
             keys.join(" "),
-            "clusters counters digest events events_per_s marks operations seeds shard violations wall_s"
+            "clusters counters digest events events_per_s failovers marks operations seeds shard violations wall_s"
         );
         assert_eq!(value["violations"][0]["oracle"], "window");
         assert_eq!(value["counters"]["pauses"], 9);
         assert_eq!(value["counters"]["check_commit"], 9);
+        assert_eq!([Oracle::Commit, Oracle::Lock].map(|oracle| summary.checked_percent(oracle)), [100.0, 0.0]);
         assert_eq!(value["counters"]["crashes_power"], 0);
         assert_eq!(value["events_per_s"], 45.0);
         let text = summary.text();

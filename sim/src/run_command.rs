@@ -14,9 +14,9 @@ use indicatif::ProgressBar;
 use iosdb_sim::{
     Scenario,
     internals::{
-        Profile, expectation_mismatch, generate, run_catching_panics,
+        Profile, expectation_mismatch, run_catching_panics,
         scenario::parse,
-        sweep::{self, Campaign, Shard, Sweep},
+        sweep::{self, Campaign, ScenarioSource, Shard, Sweep},
         world::{self, World},
     },
 };
@@ -31,6 +31,7 @@ use std::{
     },
     time::Duration,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of failures printed on standard error. The report contains all of them.
 const PRINTED_FAILURES_MAX: usize = 20;
@@ -45,8 +46,9 @@ pub struct RunArgs {
     /// With --seed, list every fault and counter of the run
     #[arg(short, long, conflicts_with_all = ["seeds", "json"])]
     verbose: bool,
-    /// Run this scenario file, with the given seed instead of its own
-    #[arg(long, value_name = "FILE", requires = "seed")]
+    /// Run this scenario file with the given seed or seeds instead of its own. A sweep reports every violation, even
+    /// one that the file expects
+    #[arg(long, value_name = "FILE", conflicts_with = "profile")]
     scenario: Option<PathBuf>,
     /// Run the clusters of seeds A to B, excluding B
     #[arg(long, value_name = "A..B", value_parser = seeds)]
@@ -73,9 +75,9 @@ pub struct RunArgs {
     /// Print one JSON object on standard output
     #[arg(long)]
     json: bool,
-    /// Directory for the scenario files of failing seeds
-    #[arg(long, value_name = "DIR", default_value = "scenarios/failing")]
-    out: PathBuf,
+    /// Directory for the scenario files of failing seeds [default: scenarios/failing]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
     /// Do not shrink failing scenarios
     #[arg(long)]
     no_shrink: bool,
@@ -85,10 +87,12 @@ pub struct RunArgs {
 pub fn run(args: &RunArgs) -> Result<u8, String> {
     match (args.seed, &args.seeds) {
         (_, Some(seeds)) => run_many(args, seeds.clone()),
-        (Some(seed), None) if args.json => match &args.scenario {
-            None => run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?),
-            Some(_) => Err("--json only supports generated seeds, not --scenario".into()),
-        },
+        (Some(_), None) if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first => {
+            Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into())
+        }
+        (Some(seed), None) if args.json => {
+            run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?)
+        }
         (Some(seed), None) => run_one(args, seed),
         (None, None) => {
             let error = "specify what to run: --seed N, --seeds A..B, or a command";
@@ -98,15 +102,23 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
 }
 
 impl RunArgs {
+    fn source(&self) -> Result<ScenarioSource, String> {
+        Ok(match &self.scenario {
+            Some(file) => ScenarioSource::Fixed(Box::new(read(file)?)),
+            None => self.profile.into(),
+        })
+    }
+
     fn saver(&self) -> FailureSaver {
-        FailureSaver::new(&self.out, self.profile, !self.no_shrink)
+        let file_stem = self.scenario.as_deref().and_then(Path::file_stem);
+        let name = file_stem.map_or_else(|| self.profile.name().into(), |stem| stem.to_string_lossy().into_owned());
+        FailureSaver::new(self.out.as_deref().unwrap_or(Path::new("scenarios/failing")), name, !self.no_shrink)
     }
 }
 
 fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
-    // Checked here, because clap ignores the requirements of an argument when a conflicting one is present.
-    if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first {
-        return Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into());
+    if args.scenario.is_some() && (args.out.is_some() || args.no_shrink) {
+        return Err("--out and --no-shrink do not apply: a single run of a scenario file saves nothing".into());
     }
     let (name, scenario) = match &args.scenario {
         Some(file) => (file.display().to_string(), Scenario { seed, ..read(file)? }),
@@ -142,7 +154,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     let shard = args.shard.unwrap_or(Shard::WHOLE);
     let jobs = args.jobs.map(usize::from);
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
-    let sweep = Sweep { profile: args.profile, seeds, shard, jobs };
+    let sweep = Sweep { source: args.source()?, seeds, shard, jobs };
     let progress = SweepProgress::start(args, shard.count(&sweep.seeds));
     let (mut summary, complete) = match &args.resume {
         Some(file) => run_resumable(&sweep, &progress, &mut args.saver(), file)?,
@@ -262,10 +274,14 @@ fn run_resumable(
 /// The first line of a `--resume` file. It identifies the sweep and, by the digest of its first seed, the version of
 /// the code.
 fn resume_header(sweep: &Sweep) -> String {
-    let Sweep { profile, seeds, shard, .. } = sweep;
-    let first = run_catching_panics(&mut world::run, &generate(*profile, shard.seed(seeds, 0)));
+    let Sweep { source, seeds, shard, .. } = sweep;
+    let first = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));
+    let source = match source {
+        ScenarioSource::Generated(profile) => profile.name().to_string(),
+        ScenarioSource::Fixed(scenario) => format!("scenario {:016x}", xxh3_64(scenario.to_string().as_bytes())),
+    };
     serde_json::json!({
-        "profile": profile.name(),
+        "source": source,
         "seeds": format!("{}..{}", seeds.start, seeds.end),
         "shard": format!("{}/{}", shard.index, shard.of),
         "first": format!("{:016x}", first.digest),

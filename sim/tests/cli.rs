@@ -29,6 +29,19 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
     check(folder, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
     check(folder, &["--seed", "1", "--first"], 2, "--seeds");
+    check(folder, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
+    check(folder, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
+    check(folder, &["study", "--parts", "outages", "--nodes", "3"], 2, "only applies to the part grid");
+    check(folder, &["study", "--parts", "grid", "--tries", "3"], 2, "only applies to the part outages");
+    for without_effect in [
+        &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
+        &["check", "a.log", "--profile", "calm"],
+        &["explore", "--replay", "a.steps", "--views", "3"],
+        &["planted", "--check", "--table", "a.md"],
+        &["planted", "--explore", "--keep"],
+    ] {
+        check(folder, without_effect, 2, "cannot be used with");
+    }
     check(folder, &["replay", "absent.ios"], 2, "cannot read absent.ios");
     std::fs::write(folder.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
     check(
@@ -124,10 +137,52 @@ fn situations_that_no_report_has_reached_are_listed() {
     let text = std::fs::read_to_string(folder.join("swarm.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
     for key in ["marks", "counters"] {
-        all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 1.into());
+        all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 40.into());
     }
     std::fs::write(folder.join("all.json"), all.to_string()).unwrap();
     check(folder, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    all["counters"]["runs_check_availability"] = 27.into();
+    std::fs::write(folder.join("rare.json"), all.to_string()).unwrap();
+    check(folder, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
+}
+
+#[test]
+fn times_of_failovers_are_compared_with_figures() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let json = sim(folder, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
+    let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    // Histograms in hundredths of an election timeout.
+    for (name, histogram) in [
+        ("usual", r#"{"100":490,"200":10}"#),
+        ("similar", r#"{"110":490,"300":10}"#),
+        ("slow", r#"{"300":500}"#),
+        ("slow-tail", r#"{"100":490,"600":10}"#),
+        ("fast", r#"{"50":490,"200":10}"#),
+        ("few", r#"{"100":5}"#),
+    ] {
+        report["failovers"] = serde_json::from_str(&format!(r#"{{"crash_to_writes":{histogram}}}"#)).unwrap();
+        std::fs::write(folder.join(name), report.to_string()).unwrap();
+    }
+    check(folder, &["failover", "usual"], 2, "cannot read sim/failover.toml");
+    check(folder, &["failover", "usual", "--update"], 0, "crash_to_writes = { median = 1.00, p99 = 2.00 }");
+    check(folder, &["failover", "similar"], 0, "1.10");
+    check(folder, &["failover", "slow"], 1, "1.00  SLOWER");
+    check(folder, &["failover", "slow-tail"], 1, "2.00  SLOWER");
+    check(folder, &["failover", "fast"], 1, "FASTER");
+    check(folder, &["failover", "few"], 2, "has 5 samples of crash_to_writes");
+}
+
+#[test]
+fn a_scenario_file_is_swept_over_seeds() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    std::fs::write(folder.join("good.ios"), "ios-scenario 1\nrun 100ms\ncalm\n").unwrap();
+    check(folder, &["--scenario", "good.ios", "--seeds", "0..3"], 0, "election timeouts (3 runs)");
+    std::fs::write(folder.join("late.ios"), "ios-scenario 1\nrun 100ms\nliveness within=1ms\n").unwrap();
+    check(folder, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
+    check(folder, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
+    check(folder, &["--scenario", "absent.ios", "--seeds", "0..3"], 2, "cannot read absent.ios");
 }
 
 #[test]

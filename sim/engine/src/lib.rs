@@ -69,7 +69,7 @@ pub mod internals {
         pub use crate::scenario::{Cluster, Expect, MessageKind, event::Subject, parse};
     }
     pub mod sweep {
-        pub use crate::sweep::{Campaign, Shard, Sweep, check_determinism, failure};
+        pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, check_determinism, failure};
     }
     pub mod world {
         pub use crate::world::{

@@ -6,6 +6,7 @@
 use crate::{
     choice::{Chooser, Stream, mix},
     coverage::CoverageCounts,
+    failover::FailoverTimes,
     generator::{Profile, generate},
     oracle::{Checks, Oracle, Violation},
     outcome::{Counters, MessageCounts, Outcome},
@@ -75,6 +76,9 @@ pub struct Campaign {
     pub coverage: CoverageCounts,
     pub sent: MessageCounts,
     pub checks: Checks,
+    /// For each oracle, the number of runs in which it checked something.
+    pub checked_runs: Checks,
+    pub failovers: FailoverTimes,
     /// The sum, over all runs, of a hash of the run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
     /// Failed runs, sorted by seed.
@@ -92,6 +96,8 @@ impl Campaign {
         self.coverage.add(&outcome.marks);
         self.sent.merge(&outcome.sent);
         self.checks.add(&outcome.checks);
+        self.checked_runs.count_run(&outcome.checks);
+        self.failovers.add(&outcome.failovers);
         self.digest = self.digest.wrapping_add(mix(mix(seed) ^ outcome.digest));
     }
 
@@ -103,15 +109,41 @@ impl Campaign {
         self.coverage.merge(&other.coverage);
         self.sent.merge(&other.sent);
         self.checks.add(&other.checks);
+        self.checked_runs.add(&other.checked_runs);
+        self.failovers.merge(&other.failovers);
         self.digest = self.digest.wrapping_add(other.digest);
         self.failures.extend(other.failures);
+    }
+}
+
+/// What a seed stands for.
+#[derive(Clone, Debug)]
+pub enum ScenarioSource {
+    /// The scenario that the generator draws from the seed.
+    Generated(Profile),
+    /// This scenario, with the seed in place of its own.
+    Fixed(Box<Scenario>),
+}
+
+impl ScenarioSource {
+    pub fn scenario(&self, seed: u64) -> Scenario {
+        match self {
+            ScenarioSource::Generated(profile) => generate(*profile, seed),
+            ScenarioSource::Fixed(scenario) => Scenario { seed, ..Scenario::clone(scenario) },
+        }
+    }
+}
+
+impl From<Profile> for ScenarioSource {
+    fn from(profile: Profile) -> Self {
+        ScenarioSource::Generated(profile)
     }
 }
 
 /// The seeds to run, and the settings for running them.
 #[derive(Clone, Debug)]
 pub struct Sweep {
-    pub profile: Profile,
+    pub source: ScenarioSource,
     pub seeds: Range<u64>,
     pub shard: Shard,
     /// The number of threads.
@@ -175,7 +207,7 @@ impl Sweep {
         let total = self.shard.count(&self.seeds);
         let runs = total.min(MEASURED_RUNS_MAX);
         let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * total / runs));
-        world::World::default().measure(seeds.map(|seed| generate(self.profile, seed)), clock)
+        world::World::default().measure(seeds.map(|seed| self.source.scenario(seed)), clock)
     }
 
     /// Runs one seed. Returns whether it failed.
@@ -186,13 +218,14 @@ impl Sweep {
         seed: u64,
         campaign: &mut Campaign,
     ) -> bool {
-        let scenario = generate(self.profile, seed);
+        let scenario = self.source.scenario(seed);
         let outcome = runner.run(&scenario);
         campaign.add(seed, &outcome);
         let rerun = Chooser::new(seed).chance(RERUN_PER_MILLION, Stream::Sample, &[]);
         let violation = outcome.violation.clone().or_else(|| {
             if rerun {
                 campaign.checks.count(Oracle::Determinism);
+                campaign.checked_runs.count(Oracle::Determinism);
                 check_determinism(&mut new_runner(), &scenario, &outcome)
             } else {
                 None
@@ -285,7 +318,11 @@ mod tests {
     }
 
     fn sweep(seeds: Range<u64>, shard: Shard, jobs: usize) -> Campaign {
-        Sweep { profile: Profile::Swarm, seeds, shard, jobs }.run(&|| FakeRunner(fake_outcome), &|| false, &|_| {})
+        Sweep { source: Profile::Swarm.into(), seeds, shard, jobs }.run(
+            &|| FakeRunner(fake_outcome),
+            &|| false,
+            &|_| {},
+        )
     }
 
     #[test]
@@ -335,7 +372,7 @@ mod tests {
         for (seeds, shard) in
             [(0..100, Shard::WHOLE), (7..100, Shard { index: 2, of: 3 }), (0..5, Shard { index: 1, of: 2 })]
         {
-            let sweep = Sweep { profile: Profile::Calm, seeds, shard, jobs: 1 };
+            let sweep = Sweep { source: Profile::Calm.into(), seeds, shard, jobs: 1 };
             let seeds = |sweep: &Sweep| -> Vec<u64> {
                 (0..sweep.shard.count(&sweep.seeds)).map(|position| sweep.shard.seed(&sweep.seeds, position)).collect()
             };
@@ -347,7 +384,7 @@ mod tests {
 
     #[test]
     fn sweep_stopped_early_is_reported_as_incomplete() {
-        let sweep = Sweep { profile: Profile::Swarm, seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
+        let sweep = Sweep { source: Profile::Swarm.into(), seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
         let done = AtomicU64::new(0);
         let should_stop = || done.load(Ordering::Relaxed) >= 5;
         let campaign = sweep.run(&|| FakeRunner(fake_outcome), &should_stop, &|_| {

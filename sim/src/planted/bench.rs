@@ -1,7 +1,10 @@
 //! Builds the simulator with a planted bug and runs campaigns until they find it.
 
-use super::{Spec, Tree};
-use crate::report::Summary;
+use super::{Spec, Tree, spec::FAILOVER};
+use crate::{
+    failover_command::{FIGURES_FILE, compare},
+    report::Summary,
+};
 use iosdb_sim::{
     Oracle, Trail,
     internals::{
@@ -45,7 +48,8 @@ pub struct CampaignResult {
     pub seconds: f64,
     /// The combined digest of the runs of those seeds.
     pub digest: String,
-    /// The first oracle that fired, and the scenario file of the failing seed; `None` if all seeds passed.
+    /// The first oracle that fired, and the scenario file of the failing seed; `None` if all seeds passed. For
+    /// [`FAILOVER`], the file is the report of the campaign.
     pub caught: Option<(String, PathBuf)>,
 }
 
@@ -87,7 +91,8 @@ impl Bench {
         let out_dir = self.tree.scratch().join("found").join(&spec.name);
         let mut results = Vec::new();
         for first_seed in FIRST_SEEDS {
-            let result = campaign(&simulator, first_seed..first_seed + spec.seeds, &out_dir)?;
+            let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
+            let result = campaign(&simulator, first_seed..first_seed + spec.seeds, &out_dir, figures.as_deref())?;
             // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
             // trial.
             let trial_failed = result.caught.is_some() == spec.harmless;
@@ -99,7 +104,7 @@ impl Bench {
         let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
         let first = FIRST_SEEDS[results.len() - 1];
         let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
-        let caught = results.iter().find_map(|result| result.caught.as_ref());
+        let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
         let shrunk = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
     }
@@ -169,12 +174,17 @@ fn shrink_and_replay(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario
 /// The digest of these seeds when they run in the current process, which has no planted bug.
 fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs };
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 
-/// Runs seeds on one processor core until one fails.
-fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, out_dir: &Path) -> Result<CampaignResult, String> {
+/// Runs seeds on one processor core until one fails. If none fails, compares the failovers with `figures`, if given.
+fn campaign(
+    simulator: &Path,
+    seeds: std::ops::Range<u64>,
+    out_dir: &Path,
+    figures: Option<&Path>,
+) -> Result<CampaignResult, String> {
     let io_error = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
     fs::create_dir_all(out_dir).map_err(io_error)?;
     let report = out_dir.join(format!("{}.json", seeds.start));
@@ -208,7 +218,11 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, out_dir: &Path) -> Re
     let summary: Summary =
         serde_json::from_str(&text).map_err(|error| format!("seeds {seeds:?} end without a report: {error}"))?;
     let caught = summary.violations.into_iter().next();
-    let caught = caught.map(|violated| (violated.oracle, PathBuf::from(violated.scenario)));
+    let caught = match (caught, figures) {
+        (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
+        (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => Some((FAILOVER.to_string(), report)),
+        (None, _) => None,
+    };
     Ok(CampaignResult { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
 }
 

@@ -12,6 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Maximum number of seeds in a campaign. A bug that needs more counts as missed.
 const SEEDS_MAX: u64 = 100_000;
 
+/// Stands among the `oracles` of a bug that breaks no property, and that `sim failover` finds at the end of a campaign.
+pub const FAILOVER: &str = "failover";
+
 /// A planted bug, or a harmless change.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -26,7 +29,7 @@ pub struct Spec {
     /// Whether the change breaks nothing, so that every seed must pass.
     #[serde(default)]
     pub harmless: bool,
-    /// Names of the oracles that are allowed to find the bug first.
+    /// Names of the oracles that are allowed to find the bug first, or [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
     /// A campaign must find the bug within this many seeds.
@@ -54,7 +57,7 @@ impl Spec {
     }
 
     fn check(&self) -> Result<(), String> {
-        for oracle in &self.oracles {
+        for oracle in self.oracles.iter().filter(|name| *name != FAILOVER) {
             oracle.parse::<Oracle>().map_err(|error| error.to_string())?;
         }
         if self.about.trim().is_empty() || self.history.trim().is_empty() {

@@ -98,7 +98,7 @@ impl Simulation {
     /// property.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
-        let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs: jobs() };
+        let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
         let on_progress = |fails| _ = failed.fetch_or(fails, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.

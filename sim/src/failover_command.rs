@@ -1,0 +1,132 @@
+//! `sim failover`: compares the times of the failovers of a sweep with committed figures.
+
+use crate::{EXIT_OK, EXIT_VIOLATION, failing::write, print, read_report, report::Summary};
+use clap::Args;
+use iosdb_sim::internals::{
+    FailoverTimes, Profile,
+    sweep::{Shard, Sweep},
+    world::World,
+};
+use serde::Deserialize;
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+/// The committed figures, relative to the root of the workspace.
+pub const FIGURES_FILE: &str = "sim/failover.toml";
+const FIGURES_HEADER: &str = "\
+# Times of failovers in election timeouts. `.ci/run` compares seeds 0..2000 with them.
+# Written by `cargo run --release -p sim -- failover --update`.
+";
+/// The seeds that run if no report is given.
+const SEEDS: Range<u64> = 0..2000;
+/// The factor by which a median may differ from its figure. A change of the generator draws other seeds, so the factor
+/// is well above the difference between two ranges of seeds (`docs/simulator.md`).
+const MEDIAN_TOLERANCE: f64 = 1.3;
+/// The same for a 99th percentile, which depends on a handful of runs.
+const P99_TOLERANCE: f64 = 2.0;
+/// With fewer samples, the tolerances do not cover chance.
+const SAMPLES_MIN: u64 = 200;
+
+#[derive(Args)]
+pub struct FailoverArgs {
+    /// The JSON report of a sweep [default: run seeds 0..2000]
+    report: Option<PathBuf>,
+    /// The file with the figures
+    #[arg(long, value_name = "FILE", default_value = FIGURES_FILE)]
+    figures: PathBuf,
+    /// Write the measured times to that file instead of comparing them
+    #[arg(long)]
+    update: bool,
+}
+
+/// The percentiles of one measurement, in election timeouts.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Percentiles {
+    pub median: f64,
+    pub p99: f64,
+}
+
+impl Percentiles {
+    pub fn of(times: &FailoverTimes, name: &str) -> Option<Self> {
+        let timeouts = |percent| times.percentile(name, percent).map(|hundredths| hundredths as f64 / 100.0);
+        Some(Self { median: timeouts(50)?, p99: timeouts(99)? })
+    }
+}
+
+pub fn run(args: &FailoverArgs) -> Result<u8, String> {
+    let times = match &args.report {
+        Some(file) => read_report(file).map(|Summary { failovers, .. }| failovers)?,
+        None => measure()?,
+    };
+    if args.update {
+        let text = figures_text(&times)?;
+        write(&args.figures, &text)?;
+        print(&text);
+        return Ok(EXIT_OK);
+    }
+    let (table, is_within_tolerance) = compare(&times, &args.figures)?;
+    print(&table);
+    if !is_within_tolerance {
+        print("the times of failovers have changed; if that is intended, run `sim failover --update`\n");
+    }
+    Ok(if is_within_tolerance { EXIT_OK } else { EXIT_VIOLATION })
+}
+
+fn measure() -> Result<FailoverTimes, String> {
+    let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let sweep = Sweep { source: Profile::Swarm.into(), seeds: SEEDS, shard: Shard::WHOLE, jobs };
+    let campaign = sweep.run(&World::default, &|| false, &|_| {});
+    match campaign.failures.first() {
+        Some(failure) => Err(format!("seed {} fails: {}", failure.seed, failure.violation)),
+        None => Ok(campaign.failovers),
+    }
+}
+
+/// The percentiles of a measurement, if it has enough samples.
+fn measured(times: &FailoverTimes, name: &str) -> Result<Percentiles, String> {
+    let samples = times.counts().find(|(other, _)| *other == name).map_or(0, |(_, samples)| samples);
+    let percentiles = Percentiles::of(times, name).filter(|_| samples >= SAMPLES_MIN);
+    percentiles.ok_or_else(|| format!("the sweep has {samples} samples of {name}, but {SAMPLES_MIN} are needed"))
+}
+
+fn figures_text(times: &FailoverTimes) -> Result<String, String> {
+    let line = |(name, _)| {
+        let Percentiles { median, p99 } = measured(times, name)?;
+        Ok(format!("{name} = {{ median = {median:.2}, p99 = {p99:.2} }}\n"))
+    };
+    let lines = times.counts().map(line).collect::<Result<String, String>>()?;
+    if lines.is_empty() { Err("the sweep has no failover".into()) } else { Ok(format!("{FIGURES_HEADER}{lines}")) }
+}
+
+/// Compares times with the figures in a file. Returns a table, and whether all times are within the tolerance. Much
+/// shorter times fail too, because outdated figures would hide the next regression.
+pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), String> {
+    let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let figures: BTreeMap<String, Percentiles> =
+        toml::from_str(&text).map_err(|error| format!("{}: {error}", file.display()))?;
+    if let Some((name, _)) = times.counts().find(|(name, _)| !figures.contains_key(*name)) {
+        return Err(format!("{} has no figures for {name}", file.display()));
+    }
+    let mut table = format!("{:<30}{:>9}{:>11}\n", "in election timeouts", "measured", "committed");
+    let mut is_within_tolerance = true;
+    for (name, figure) in &figures {
+        let Percentiles { median, p99 } = measured(times, name)?;
+        for (label, time, figure, tolerance) in
+            [("median", median, figure.median, MEDIAN_TOLERANCE), ("p99", p99, figure.p99, P99_TOLERANCE)]
+        {
+            let verdict = match time / figure {
+                factor if factor > tolerance => "  SLOWER",
+                factor if factor < 1.0 / tolerance => "  FASTER",
+                _ => "",
+            };
+            is_within_tolerance &= verdict.is_empty();
+            table += &format!("{name:<22}{label:<8}{time:>9.2}{figure:>11.2}{verdict}\n");
+        }
+    }
+    Ok((table, is_within_tolerance))
+}
