@@ -33,7 +33,7 @@ use crate::{oracle::Oracle, scenario::Scenario};
 use iosdb_core::{
     ConnectionId, Index, NodeId, Note, Revision, Span, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
-    message::ClientResponse,
+    message::{ClientResponse, Role, Status},
     service::Service,
 };
 
@@ -250,11 +250,12 @@ impl World {
         let Leader { id, view, last_proposed, idle_since } = leader;
         let process = &self.processes[usize::from(id.0)];
         let timeout = self.scenario.cluster.options.election_timeout;
-        let is_idle = process.leading == Some(view)
-            && process.restart_after_stop.is_none()
+        let is_idle = process.restart_after_stop.is_none()
             && self.availability.undisturbed_since(id) + timeout < now
             && process.disk.in_flight().next().is_none();
-        let node = process.node.as_ref().filter(|node| is_idle && node.applied() >= last_proposed);
+        let leads = |status: Status| (status.role, status.view) == (Role::Leader, view);
+        let node =
+            process.node.as_ref().filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
         let local_now = process.clock.at(now);
         let idle_since = node.map(|_| idle_since.unwrap_or(local_now));
         self.waiters.leader = Some(Leader { idle_since, ..leader });

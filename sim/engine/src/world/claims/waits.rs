@@ -72,7 +72,7 @@ impl Recipes {
     }
 
     pub(in crate::world) fn has_waiter(&self) -> bool {
-        self.observer.is_some() || self.waiting_claim().is_some()
+        self.observer.is_some() || self.waiting_claim().is_some_and(|claim| claim.running.requests.queue_key.is_some())
     }
 
     pub(in crate::world) fn is_refreshing(&self) -> bool {
