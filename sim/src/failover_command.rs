@@ -24,7 +24,7 @@ const FIGURES_HEADER: &str = "\
 /// The seeds that run if no report is given.
 const SEEDS: Range<u64> = 0..2000;
 /// The factor by which a median may differ from its figure. A change of the generator draws other seeds, so the factor
-/// is well above the difference between two ranges of seeds (`docs/simulator.md`).
+/// is well above the difference between two ranges of seeds.
 const MEDIAN_TOLERANCE: f64 = 1.3;
 /// The same for a 99th percentile, which depends on a handful of runs.
 const P99_TOLERANCE: f64 = 2.0;
