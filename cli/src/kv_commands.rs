@@ -11,6 +11,8 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use etcd::EtcdClient;
+
 use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},

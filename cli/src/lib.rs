@@ -43,6 +43,7 @@ mod recover;
 
 pub use children::program::own_path;
 pub use inspect::problems;
+pub use kv_commands::EtcdClient;
 
 use arguments::{Arguments, Command};
 use bench::arguments::Bench;

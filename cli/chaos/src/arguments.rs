@@ -26,7 +26,7 @@ pub struct ChaosOptions {
     /// Faults to inject: all, or some of the names in docs/chaos.md
     #[arg(long, value_name = "NAME,...", default_value = "all", value_parser = parse_faults)]
     pub faults: Faults,
-    /// Number of clients, each with one request at a time
+    /// Number of clients, each with one request at a time. Every second client uses the protocol of etcd
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: u8,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]

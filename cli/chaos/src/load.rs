@@ -2,12 +2,13 @@
 //!
 //! The histories of all clients are merged and checked for linearizability by the simulator's checker. Every twentieth
 //! operation of a client puts a new key that is never written again; if that put was acknowledged, the key must
-//! exist at the end.
+//! exist at the end. Every second client uses etcd's protocol instead of the native one, on the same keys.
 
 use crate::{
     arguments::ChaosOptions,
     claim_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
     claims::LockAndLeaseClients,
+    etcd_client::FailoverClient,
     gaps::Gaps,
     watchers::Watchers,
 };
@@ -50,6 +51,8 @@ const LOOKUP_TIMEOUT: Span = Span::secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OutcomeCounts {
     pub done: u64,
+    /// How many of the operations in `done` used etcd's protocol.
+    pub done_through_etcd: u64,
     /// Operations that certainly had no effect.
     pub not_done: u64,
     /// Operations that may have had an effect.
@@ -61,6 +64,7 @@ pub struct OutcomeCounts {
 struct SharedState {
     should_stop: AtomicBool,
     done: AtomicU64,
+    done_through_etcd: AtomicU64,
     not_done: AtomicU64,
     unknown: AtomicU64,
     /// The gaps between answers that need a quorum. Stale reads do not count: a single member can answer them.
@@ -118,11 +122,11 @@ impl Load {
         for number in 0..clients {
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
-            let worker = Worker::new(number, clients, endpoints, seed, shared.clone())?;
-            let operations_max = OPERATIONS_MAX / clients;
-            let spawned = std::thread::Builder::new()
-                .name(format!("client-{number}"))
-                .spawn(move || worker.work(interval, operations_max, &stop_signal));
+            let (endpoints, shared, operations_max) = (endpoints.to_vec(), shared.clone(), OPERATIONS_MAX / clients);
+            // A gRPC client cannot move between threads, so each thread creates its own worker.
+            let spawned = std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
+                Worker::new(number, clients, endpoints, seed, shared)?.work(interval, operations_max, &stop_signal)
+            });
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
         let extra_clients = (LockAndLeaseClients::start(endpoints, seed)?, Watchers::start(endpoints)?);
@@ -187,7 +191,12 @@ impl Drop for Load {
 impl SharedState {
     fn counts(&self) -> OutcomeCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Acquire);
-        OutcomeCounts { done: read(&self.done), not_done: read(&self.not_done), unknown: read(&self.unknown) }
+        OutcomeCounts {
+            done_through_etcd: read(&self.done_through_etcd),
+            done: read(&self.done),
+            not_done: read(&self.not_done),
+            unknown: read(&self.unknown),
+        }
     }
 
     fn gaps(&self) -> MutexGuard<'_, Gaps> {
@@ -195,11 +204,17 @@ impl SharedState {
     }
 }
 
+/// The protocol of a client, with its connections.
+enum Client {
+    Native(Box<Driver>),
+    Etcd(Box<FailoverClient>),
+}
+
 /// One client with its own history.
 struct Worker {
     number: u64,
     clients: u64,
-    client: Driver,
+    client: Client,
     clock: Clock,
     rng: ChaCha8Rng,
     history: History,
@@ -213,20 +228,24 @@ impl Worker {
     fn new(
         number: u64,
         clients: u64,
-        endpoints: &[String],
+        mut endpoints: Vec<String>,
         seed: u64,
         shared: Arc<SharedState>,
     ) -> Result<Self, CommandError> {
         let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
         // Each client starts with a different member.
-        let mut endpoints = endpoints.to_vec();
         let first = number as usize % endpoints.len();
         endpoints.rotate_left(first);
-        let client = Driver::new(&endpoints, options.into());
+        let client = if number.is_multiple_of(2) {
+            let driver = Driver::new(&endpoints, options.into());
+            Client::Native(Box::new(driver.map_err(|error| CommandError::system("create a client", error))?))
+        } else {
+            Client::Etcd(Box::new(FailoverClient::new(endpoints)))
+        };
         Ok(Self {
             number,
             clients,
-            client: client.map_err(|error| CommandError::system("create a client", error))?,
+            client,
             clock: Clock::default(),
             rng: ChaCha8Rng::seed_from_u64(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             history: History::new(),
@@ -285,6 +304,9 @@ impl Worker {
                     self.shared.gaps().record_answer(self.clock.now());
                 }
                 self.write_once_keys.extend(write_once_key);
+                if matches!(self.client, Client::Etcd(_)) {
+                    self.shared.done_through_etcd.fetch_add(1, Ordering::AcqRel);
+                }
                 &self.shared.done
             }
             history::Outcome::NotDone => &self.shared.not_done,
@@ -331,23 +353,33 @@ impl Worker {
     }
 
     fn ask(&mut self, request: Vec<Verb>, mode: ReadMode, timeout: Span) -> Result<history::Outcome, CommandError> {
-        let verbs = request.clone();
-        let payload = encode_request(&request).map_err(|error| CommandError::system("encode a request", error))?;
         let writes = request.iter().any(Verb::writes);
-        let (now, process) = (self.clock.now().0, self.number);
-        let (execution_mode, id) = match (writes, mode) {
-            (true, _) => (ExecutionMode::Write, self.history.invoke(now, process, request)),
-            (false, ReadMode::Stale) => (ExecutionMode::Read(mode), self.history.invoke_stale(now, process, request)),
-            (false, _) => (ExecutionMode::Read(mode), self.history.invoke(now, process, request)),
-        };
-        let outcome = self.client.call(execution_mode, payload, timeout);
-        let outcome = match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
-            Outcome::Done { revision, reply } => store::decode_outcome(&verbs, revision, &reply)
-                .map_err(|error| CommandError::system("read an answer", error))?,
-            Outcome::NotDone { .. } => history::Outcome::NotDone,
-            Outcome::Unknown { .. } => history::Outcome::Unknown,
+        let is_stale = !writes && mode == ReadMode::Stale;
+        let invoke = if is_stale { History::invoke_stale } else { History::invoke };
+        let id = invoke(&mut self.history, self.clock.now().0, self.number, request.clone());
+        let outcome = match &mut self.client {
+            Client::Native(driver) => {
+                let mode = if writes { ExecutionMode::Write } else { ExecutionMode::Read(mode) };
+                call_native(driver, &request, mode, timeout)?
+            }
+            Client::Etcd(client) => client.call(&request, is_stale, timeout),
         };
         self.history.end(self.clock.now().0, id, outcome.clone());
         Ok(outcome)
+    }
+}
+
+fn call_native(
+    driver: &mut Driver,
+    request: &[Verb],
+    mode: ExecutionMode,
+    timeout: Span,
+) -> Result<history::Outcome, CommandError> {
+    let payload = encode_request(request).map_err(|error| CommandError::system("encode a request", error))?;
+    match driver.call(mode, payload, timeout).map_err(|error| CommandError::system("wait for an answer", error))? {
+        Outcome::Done { revision, reply } => store::decode_outcome(request, revision, &reply)
+            .map_err(|error| CommandError::system("read an answer", error)),
+        Outcome::NotDone { .. } => Ok(history::Outcome::NotDone),
+        Outcome::Unknown { .. } => Ok(history::Outcome::Unknown),
     }
 }

@@ -34,6 +34,7 @@ mod network_faults;
 mod data_faults;
 mod lost_disk;
 mod disk_faults;
+mod etcd_client;
 mod clock_faults;
 mod overload_faults;
 mod files;

@@ -124,12 +124,13 @@ impl Report {
             vec![fault.to_string(), tried.to_string(), took_effect.to_string(), last_outcome.to_owned()]
         };
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
-        let OutcomeCounts { done, not_done, unknown } = self.counts;
+        let OutcomeCounts { done, done_through_etcd, not_done, unknown } = self.counts;
         let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
         let LockAndLeaseCounts { lock_holds, refused_writes, leases } = self.locks_and_leases;
         let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
+             operations done through etcd's protocol: {done_through_etcd}\n\
              longest time without an answer: {}{gap_cause}; after the end of a fault: {}\n\
              keys that were acknowledged and never written again: {}\n\
              changes that a watch at each member got: {}\n\
@@ -175,6 +176,7 @@ impl Report {
             "faults": self.faults.iter().map(fault).collect::<Vec<_>>(),
             "rounds": self.faults_tried(),
             "done": self.counts.done,
+            "done_through_etcd": self.counts.done_through_etcd,
             "not_done": self.counts.not_done,
             "unknown": self.counts.unknown,
             "longest_gap_ns": self.longest_gap.0.0,

@@ -15,6 +15,7 @@ mod export;
 mod client;
 mod stream;
 
+pub use client::EtcdClient;
 pub use export::export;
 
 use super::{arguments::Etcd, ask_until_results, lists::found_in, outcome_of};
@@ -26,7 +27,7 @@ use crate::{
     signals,
 };
 use bytes::Bytes;
-use client::{EtcdClient, FIRST_KEY};
+use client::FIRST_KEY;
 use iosdb_core::{LeaseId, Revision, Span, Time, service::Access};
 use iosdb_gateway::{
     client::CallError,

@@ -21,7 +21,7 @@ fn report() -> Report {
             injection(Fault::SlowNetwork, 20, FaultOutcome::NoEffect("nothing was sent".to_owned())),
             injection(Fault::ClockJump, 30, FaultOutcome::Skipped("there is no library".to_owned())),
         ],
-        counts: OutcomeCounts { done: 900, not_done: 2, unknown: 3 },
+        counts: OutcomeCounts { done: 900, done_through_etcd: 440, not_done: 2, unknown: 3 },
         longest_gap: (Span::millis(1234), Time(17)),
         longest_recovery: Span::millis(456),
         write_once_keys: 45,
@@ -44,6 +44,7 @@ fn a_report_counts_effective_faults_and_lists_the_others() {
 
         3 members, 2 faults in 61.0 s, seed 7
         operations: 900 done, 2 not done, 3 unknown
+        operations done through etcd's protocol: 440
         longest time without an answer: 1.2 s, at kill; after the end of a fault: 0.5 s
         keys that were acknowledged and never written again: 45
         changes that a watch at each member got: 900

@@ -30,6 +30,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
         assert!(stderr.lines().any(|line| line.ends_with(fault["last"].as_str().unwrap())), "{stderr}");
     }
     let done = report["done"].as_u64().unwrap();
+    assert!((done / 10..done).contains(&report["done_through_etcd"].as_u64().unwrap()), "{report}");
     assert!(["locks", "refused_writes", "leases"].iter().all(|count| report[count].as_u64().unwrap() > 3), "{report}");
     assert!(done > 200 && report["kept"].as_u64().unwrap() > 10 && report["longest_gap_ns"].as_u64().unwrap() > 0);
 

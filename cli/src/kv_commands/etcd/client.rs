@@ -64,6 +64,11 @@ impl EtcdClient {
         })
     }
 
+    /// Sets how long later calls wait for the server.
+    pub fn set_timeout(&mut self, timeout: Span) {
+        self.timeout = timeout;
+    }
+
     pub fn now(&mut self) -> Time {
         self.clock.now()
     }
@@ -165,7 +170,8 @@ impl EtcdClient {
         Ok(())
     }
 
-    fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CallError> {
+    /// Calls a unary method.
+    pub fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CallError> {
         let call = self.open(path, request)?;
         self.reply(call)
     }

@@ -1,0 +1,196 @@
+//! Sends the requests of the load through etcd's protocol, and translates the responses for the history.
+
+use bytes::Bytes;
+use iosdb::EtcdClient;
+use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_core::{Revision, Span};
+use iosdb_gateway::{
+    client::CallError,
+    messages::{
+        etcdserverpb::{
+            Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+            RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+            response_op::Response,
+        },
+        mvccpb::KeyValue,
+    },
+};
+use iosdb_net::clock::Clock;
+use iosdb_store::Keys;
+use std::{collections::VecDeque, time::Duration};
+
+/// As a key, the first possible key. As the end of a range, no upper bound.
+const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
+/// The timeout for connecting to one member, and for the first read there.
+const CONNECT_TIMEOUT: Span = Span::millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
+
+/// A gRPC client that uses one member at a time, and moves to the next member after an error.
+pub struct FailoverClient {
+    /// The first address is the one in use.
+    endpoints: VecDeque<String>,
+    connection: Option<EtcdClient>,
+    clock: Clock,
+}
+
+impl FailoverClient {
+    pub fn new(endpoints: Vec<String>) -> Self {
+        Self { endpoints: endpoints.into(), connection: None, clock: Clock::default() }
+    }
+
+    /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
+    /// guarantee that a failed call had no effect, so the outcome of such a call is unknown.
+    pub fn call(&mut self, verbs: &[Verb], is_serializable: bool, timeout: Span) -> Outcome {
+        let Some(mut connection) = self.connection.take().or_else(|| self.connect(timeout)) else {
+            return Outcome::NotDone;
+        };
+        connection.set_timeout(timeout);
+        let Ok((header, responses)) = send(&mut connection, verbs, is_serializable) else {
+            self.endpoints.rotate_left(1);
+            return Outcome::Unknown;
+        };
+        self.connection = Some(connection);
+        let revision = changes(header.unwrap_or_default().revision);
+        let answers = verbs.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
+        Outcome::Done { revision: Some(revision), answers: answers.collect() }
+    }
+
+    /// Connects to the next member that answers a linearizable read. Without that read, an outage would fill the
+    /// history with writes whose outcome is unknown, and the checker would have to try all of them.
+    fn connect(&mut self, timeout: Span) -> Option<EtcdClient> {
+        let deadline = self.clock.now() + timeout;
+        while self.clock.now() < deadline {
+            let url = format!("http://{}", self.endpoints[0]);
+            if let Ok(mut connection) = EtcdClient::connect(&url, &None, CONNECT_TIMEOUT)
+                && connection.revision().is_ok()
+            {
+                return Some(connection);
+            }
+            self.endpoints.rotate_left(1);
+            #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
+            std::thread::sleep(RECONNECT_DELAY);
+        }
+        None
+    }
+}
+
+/// Sends a single verb with its own method, and several verbs as a transaction. Returns one response for each verb.
+fn send(
+    connection: &mut EtcdClient,
+    verbs: &[Verb],
+    is_serializable: bool,
+) -> Result<(Option<ResponseHeader>, Vec<Response>), CallError> {
+    let requests: Vec<Request> = verbs.iter().map(|verb| request(verb, is_serializable)).collect();
+    Ok(match &requests[..] {
+        [Request::RequestRange(range)] => {
+            let response: RangeResponse = connection.call("/etcdserverpb.KV/Range", range)?;
+            (response.header, vec![Response::ResponseRange(response)])
+        }
+        [Request::RequestPut(put)] => {
+            let response: PutResponse = connection.call("/etcdserverpb.KV/Put", put)?;
+            (response.header, vec![Response::ResponsePut(response)])
+        }
+        [Request::RequestDeleteRange(delete)] => {
+            let response: DeleteRangeResponse = connection.call("/etcdserverpb.KV/DeleteRange", delete)?;
+            (response.header, vec![Response::ResponseDeleteRange(response)])
+        }
+        [Request::RequestTxn(transaction)] => {
+            let response: TxnResponse = connection.call("/etcdserverpb.KV/Txn", transaction)?;
+            (response.header, vec![Response::ResponseTxn(response)])
+        }
+        _ => {
+            let transaction = TxnRequest { success: branch(requests), ..Default::default() };
+            let response: TxnResponse = connection.call("/etcdserverpb.KV/Txn", &transaction)?;
+            (response.header, response.responses.into_iter().filter_map(|operation| operation.response).collect())
+        }
+    })
+}
+
+fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
+    requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
+}
+
+fn request(verb: &Verb, serializable: bool) -> Request {
+    let range = |key: &Bytes| RangeRequest { key: key.clone(), serializable, ..Default::default() };
+    let exists = |key: &Data| Request::RequestRange(RangeRequest { keys_only: true, ..range(&key.0) });
+    let put = |key: &Data, value: &Data| {
+        Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
+    };
+    match verb {
+        Verb::Get { key } => Request::RequestRange(range(&key.0)),
+        Verb::Exists { key } => exists(key),
+        Verb::Count => {
+            Request::RequestRange(RangeRequest { range_end: UNBOUNDED, count_only: true, ..range(&UNBOUNDED) })
+        }
+        Verb::List { prefix, limit, from, keys_only } => {
+            let range_end = match Keys::with_prefix(&prefix.0, &from.0, &mut Vec::new()) {
+                Keys::Between(_, end) => Bytes::copy_from_slice(end),
+                _ => UNBOUNDED,
+            };
+            let first = range(&prefix.max(from).0);
+            Request::RequestRange(RangeRequest { range_end, limit: i64::from(*limit), keys_only: *keys_only, ..first })
+        }
+        Verb::Put { key, value } => put(key, value),
+        Verb::Delete { key } => {
+            Request::RequestDeleteRange(DeleteRangeRequest { key: key.0.clone(), ..Default::default() })
+        }
+        Verb::Cas { key, expected, value } => {
+            let (target, operand) = match expected {
+                Some(expected) => (CompareTarget::Value, TargetUnion::Value(expected.0.clone())),
+                None => (CompareTarget::Version, TargetUnion::Version(0)),
+            };
+            let compare = Compare {
+                key: key.0.clone(),
+                result: CompareResult::Equal.into(),
+                target: target.into(),
+                target_union: Some(operand),
+                ..Default::default()
+            };
+            let (success, failure) = (branch([put(key, value)]), branch([exists(key)]));
+            Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
+        }
+        Verb::Append { .. } => unreachable!("the store has no append operation, so the load draws none"),
+    }
+}
+
+/// Translates a response. If the response does not fit the verb, the answer is an error, which the checker rejects.
+fn answer(verb: &Verb, revision: u64, response: &Response) -> Answer {
+    let modified = |range: &RangeResponse| range.kvs.first().map(|pair| changes(pair.mod_revision));
+    let mismatch = || Answer::Error(format!("the response does not fit the request: {response:?}"));
+    match (verb, response) {
+        (Verb::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
+            Some(pair) => Answer::Value { value: Data(pair.value.clone()), metadata: Some(metadata(pair)) },
+            None => Answer::Missing,
+        },
+        (Verb::Exists { .. }, Response::ResponseRange(range)) => {
+            Answer::Exists { there: range.count > 0, modified: modified(range) }
+        }
+        (Verb::Count, Response::ResponseRange(range)) => Answer::Count(range.count.cast_unsigned()),
+        (Verb::List { .. }, Response::ResponseRange(range)) => {
+            let pair = |pair: &KeyValue| (Data(pair.key.clone()), Data(pair.value.clone()), Some(metadata(pair)));
+            Answer::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
+        }
+        (Verb::Put { .. }, Response::ResponsePut(_)) => Answer::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => Answer::Deleted { found: delete.deleted > 0 },
+        (Verb::Cas { .. }, Response::ResponseTxn(transaction)) => {
+            match (transaction.succeeded, transaction.responses.first().and_then(|first| first.response.as_ref())) {
+                (true, Some(Response::ResponsePut(_))) => Answer::Swapped { modified: Some(revision) },
+                (false, Some(Response::ResponseRange(range))) => Answer::NotSwapped { modified: modified(range) },
+                _ => mismatch(),
+            }
+        }
+        _ => mismatch(),
+    }
+}
+
+fn metadata(pair: &KeyValue) -> Metadata {
+    let (created, modified) = (changes(pair.create_revision), changes(pair.mod_revision));
+    Metadata { created, modified, version: pair.version.cast_unsigned() }
+}
+
+/// The number that a history uses for a revision.
+fn changes(revision: i64) -> u64 {
+    change_count(Revision(revision.cast_unsigned()))
+}
