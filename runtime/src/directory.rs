@@ -252,7 +252,9 @@ impl Directory {
     /// Records the genesis configuration, unless the directory already has it. A torn write counts as absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
-            return Ok(());
+            // The process that wrote the file may have been killed before its sync. Its name becomes durable when the
+            // directory is opened or formatted.
+            return perform([Step::Sync(self.path.join(GENESIS))]);
         }
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }

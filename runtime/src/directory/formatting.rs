@@ -23,7 +23,7 @@ pub(super) const TEMPORARY_IDENTITY: &str = "identity.new";
 pub(super) enum Step {
     /// Creates a directory with this mode, unless it exists. The umask applies.
     CreateDirectory(PathBuf, u32),
-    /// Makes a directory's entries durable.
+    /// Makes the entries of a directory, or the content of a file, durable.
     Sync(PathBuf),
     /// Writes a file, replacing an existing one, and makes its content durable.
     Write(PathBuf, Vec<u8>),
