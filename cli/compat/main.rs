@@ -20,6 +20,7 @@ mod etcdctl;
 mod http_clients;
 mod mounts;
 mod ownership;
+mod power_loss;
 mod prometheus;
 mod prototype_walkthrough;
 mod readme;

@@ -1,0 +1,147 @@
+//! A model of a file system that guarantees nothing but what was synced.
+//!
+//! Every change belongs to one inode, and only a sync of that inode makes the change durable. Data and length belong to
+//! the file, and a name belongs to its directory. A new file also needs a sync of its own, or else its name leads
+//! nowhere. A power loss keeps any subset of the other changes, and any subset of the sectors of a write. A rename is
+//! atomic.
+
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+};
+
+const SECTOR_BYTES: usize = 512;
+
+pub type Inode = usize;
+const ROOT: Inode = 0;
+
+/// A change of one inode.
+#[derive(Clone)]
+pub enum Effect {
+    /// Adds a name to a directory. A rename also removes the name `old`.
+    Link {
+        name: OsString,
+        target: Inode,
+        old: Option<OsString>,
+    },
+    Unlink(OsString),
+    CreateDirectory,
+    CreateFile,
+    Write {
+        offset: usize,
+        bytes: Vec<u8>,
+    },
+    SetLength(usize),
+}
+
+/// What a power loss leaves of a change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Survival {
+    Lost,
+    Kept,
+    /// The seed selects the sectors of a write that are kept. Other changes are kept whole.
+    Torn(u64),
+}
+
+/// Relative paths, each with the content of its file, or with `None` for a directory.
+pub type Image = BTreeMap<PathBuf, Option<Vec<u8>>>;
+
+/// One state of the file system.
+#[derive(Clone, Default)]
+pub struct FileSystem {
+    names: BTreeMap<Inode, BTreeMap<OsString, Inode>>,
+    contents: BTreeMap<Inode, Vec<u8>>,
+    directories: BTreeSet<Inode>,
+    files: BTreeSet<Inode>,
+}
+
+impl FileSystem {
+    pub fn apply(&mut self, inode: Inode, effect: &Effect, survival: Survival) {
+        match (effect, survival) {
+            (_, Survival::Lost) => {}
+            (Effect::Link { name, target, old }, _) => {
+                let names = self.names.entry(inode).or_default();
+                names.retain(|name, _| Some(name) != old.as_ref());
+                names.insert(name.clone(), *target);
+            }
+            (Effect::Unlink(name), _) => _ = self.names.entry(inode).or_default().remove(name),
+            (Effect::CreateDirectory, _) => _ = self.directories.insert(inode),
+            (Effect::CreateFile, _) => _ = self.files.insert(inode),
+            (Effect::SetLength(length), _) => self.content(inode, *length).truncate(*length),
+            (Effect::Write { offset, bytes }, Survival::Kept) => self.write(inode, *offset, bytes),
+            (Effect::Write { offset, bytes }, Survival::Torn(seed)) => {
+                let mut rng = ChaCha8Rng::seed_from_u64(seed);
+                let (head, rest) = bytes.split_at(bytes.len().min(SECTOR_BYTES - offset % SECTOR_BYTES));
+                let mut position = *offset;
+                for sector in std::iter::once(head).chain(rest.chunks(SECTOR_BYTES)) {
+                    if rng.random() {
+                        self.write(inode, position, sector);
+                    }
+                    position += sector.len();
+                }
+            }
+        }
+    }
+
+    fn write(&mut self, inode: Inode, offset: usize, bytes: &[u8]) {
+        let end = offset + bytes.len();
+        self.content(inode, end)[offset..end].copy_from_slice(bytes);
+    }
+
+    /// The content of a file, extended with zeros to at least `length` bytes.
+    fn content(&mut self, inode: Inode, length: usize) -> &mut Vec<u8> {
+        let content = self.contents.entry(inode).or_default();
+        content.append(&mut vec![0; length.saturating_sub(content.len())]);
+        content
+    }
+
+    /// The inode at a relative path.
+    pub fn lookup(&self, path: &Path) -> Option<Inode> {
+        path.iter().try_fold(ROOT, |directory, name| self.names.get(&directory)?.get(name).copied())
+    }
+
+    /// Everything that can be reached from the root.
+    pub fn image(&self) -> Image {
+        let (mut image, mut directories) = (Image::new(), vec![(PathBuf::new(), ROOT)]);
+        while let Some((path, directory)) = directories.pop() {
+            for (name, inode) in self.names.get(&directory).into_iter().flatten() {
+                if self.directories.contains(inode) {
+                    image.insert(path.join(name), None);
+                    directories.push((path.join(name), *inode));
+                } else if self.files.contains(inode) {
+                    image.insert(path.join(name), Some(self.contents.get(inode).cloned().unwrap_or_default()));
+                }
+            }
+        }
+        image
+    }
+}
+
+/// Replaces the content of the real directory `root`.
+pub fn write_image(root: &Path, image: &Image) {
+    fs::remove_dir_all(root).unwrap();
+    fs::create_dir(root).unwrap();
+    for (path, content) in image {
+        match content {
+            Some(content) => fs::write(root.join(path), content).unwrap(),
+            None => fs::create_dir(root.join(path)).unwrap(),
+        }
+    }
+}
+
+/// The content of the real directory `root`.
+pub fn read_image(root: &Path) -> Image {
+    let (mut image, mut directories) = (Image::new(), vec![root.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            let content = path.is_file().then(|| fs::read(&path).unwrap());
+            directories.extend(content.is_none().then(|| path.clone()));
+            image.insert(path.strip_prefix(root).unwrap().to_owned(), content);
+        }
+    }
+    image
+}

@@ -1,0 +1,323 @@
+//! Power loss in the real disk layer, in the manner of ALICE and CrashMonkey.
+//!
+//! `strace` records the system calls of the unchanged program `ios`, so no file operation can bypass the test. A
+//! [model](file_system) replays each prefix of the calls, and drops changes that were not synced. The real code then
+//! opens each resulting directory, and must find everything that was acknowledged. Some tests first kill the process at
+//! each sync and repeat the command, because the second process sees unsynced changes as if they were durable.
+
+mod file_system;
+mod recording;
+mod strace;
+
+use crate::fixture::{Cluster, TIMEOUT, eventually};
+use iosdb_client::driver::Driver;
+use iosdb_core::{
+    Configuration, ConfigurationDraft, DiskAction, NodeId, Options, RamCluster, ReadDisk, Span,
+    client::{ClientOptions, Outcome},
+    service::Access,
+};
+use iosdb_server::{Directory, DirectoryError};
+use iosdb_store::{Operation, Store, encode};
+use recording::{Recording, Running};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+const N0: NodeId = NodeId(0);
+/// The data directory. Its two ancestors do not exist at first either.
+const DATA: &str = "var/lib/ios";
+/// A few writes fill a segment and cause a snapshot, so that files are created, reused and removed.
+const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
+/// The fact that a command has succeeded.
+const DONE: Option<&str> = Some("done");
+
+/// A cluster of one, and a directory whose history is recorded.
+struct Machine {
+    cluster: Cluster,
+    root: PathBuf,
+}
+
+impl Machine {
+    fn new(settings: &str) -> (Self, Recording) {
+        let cluster = Cluster::prepare(1, settings);
+        let root = cluster.root.path().canonicalize().unwrap().join("recorded");
+        let recording = Recording::new(&root);
+        (Self { cluster, root }, recording)
+    }
+
+    /// A machine on which `ios init` has run.
+    fn formatted(settings: &str) -> (Self, Recording) {
+        let (machine, mut recording) = Self::new(settings);
+        recording.run(&machine.command(&["init"]), None);
+        recording.skip_crash_points();
+        (machine, recording)
+    }
+
+    /// A command for the recorded data directory.
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = self.cluster.command(arguments);
+        command.arg("--data").arg(self.root.join(DATA));
+        command
+    }
+
+    fn start(&self) -> Running {
+        let member = Running::start(&self.command(&["serve", "--until-eof"]));
+        eventually("the member leads", || self.cluster.status(0).is_some_and(|status| status.leader.is_some()));
+        member
+    }
+
+    /// Runs the member for `count` writes, and acknowledges each key.
+    fn serve(&self, recording: &mut Recording, prefix: &str, count: usize) {
+        let (mut member, mut client) = (self.start(), self.client());
+        for key in (0..count).map(|number| format!("{prefix}{number}")) {
+            put(&mut client, &key, &value_of(&key));
+            member.acknowledge(&key);
+        }
+        assert!(!member.log().contains("refuses persistence"), "the file system must support O_DIRECT");
+        recording.finish(member);
+    }
+
+    fn client(&self) -> Driver {
+        Driver::new(&self.cluster.client_addresses(), ClientOptions::default().into()).unwrap()
+    }
+}
+
+fn put(client: &mut Driver, key: &str, value: &[u8]) {
+    let request = encode(&[Operation::put(key.as_bytes(), value)]).unwrap();
+    let outcome = client.call(Access::Write, request, Span::secs(TIMEOUT.as_secs())).unwrap();
+    assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
+}
+
+/// A value that spans several sectors.
+fn value_of(key: &str) -> Vec<u8> {
+    key.repeat(400).into_bytes()
+}
+
+/// The configuration of a [`Machine`].
+fn genesis() -> Configuration {
+    Configuration::new(ConfigurationDraft { members: vec![N0], ..Default::default() }).unwrap()
+}
+
+/// The configuration after an edit of `[cluster]`. With it, a member starts only if it has recorded its genesis.
+fn edited_configuration() -> Configuration {
+    Configuration::new(ConfigurationDraft { session_ttl: Span::secs(77), ..genesis().draft().clone() }).unwrap()
+}
+
+fn require(condition: bool, error: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(error.to_owned()) }
+}
+
+/// Opens the data directory below `root`. `ios fsck` may find only a torn copy of the identity or a torn genesis, which
+/// the next start rewrites.
+fn open(root: &Path) -> Result<Directory, String> {
+    let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
+    problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));
+    require(problems.is_empty(), &problems.join("; "))?;
+    Directory::open(&root.join(DATA)).map_err(|error| error.to_string())
+}
+
+/// Starts a node with the files below `root`, lets it recover, and checks that it has these keys.
+fn require_keys(root: &Path, configured: &Configuration, keys: &[&str]) -> Result<(), String> {
+    let mut directory = open(root)?;
+    let mut options = Options::default();
+    (options.journal.segment_bytes, options.journal.segment_records) = (1 << 16, 64);
+    let mut cluster: RamCluster<Store> =
+        RamCluster::formatted(directory.genesis(configured), options, Store::default(), ());
+    let files = directory.files().unwrap().into_iter().map(|(file, size)| DiskAction::Create {
+        file,
+        size,
+        head: directory.read(file, 0, size as usize).unwrap().into(),
+    });
+    cluster.replace_disk(N0, files);
+    cluster.start(N0).map_err(|error| error.to_string())?;
+    require(cluster.elect(N0), "the member does not become the leader")?;
+    let store = cluster.node(N0).unwrap().service();
+    let is_lost = |key: &&&str| store.get(key.as_bytes()).is_none_or(|(value, _)| value != value_of(key));
+    keys.iter().find(is_lost).map_or(Ok(()), |key| Err(format!("the key {key} is lost")))
+}
+
+/// Once a member has served, its operator may edit `[cluster]`.
+fn verify_writes(root: &Path, keys: &[&str]) -> Result<(), String> {
+    require_keys(root, &if keys.is_empty() { genesis() } else { edited_configuration() }, keys)
+}
+
+fn is_blank(root: &Path) -> bool {
+    Directory::is_blank(&root.join(DATA)).unwrap()
+}
+
+#[track_caller]
+fn assert_safe(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) {
+    let violations = recording.violations(verify);
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+}
+
+/// Checks `run`, and then for each of its syncs: the process is killed there, and `run` is repeated.
+fn assert_safe_with_kills(
+    mut recording: Recording,
+    run: impl Fn(&mut Recording),
+    verify: impl Fn(&Path, &[&str]) -> Result<(), String>,
+) {
+    run(&mut recording);
+    assert_safe(&recording, &verify);
+    for mut killed in recording.kills() {
+        run(&mut killed);
+        assert_safe(&killed, &verify);
+    }
+}
+
+fn assert_writes_survive(persistence: &str) {
+    let (machine, mut recording) =
+        Machine::formatted(&format!("{SMALL_FILES}journal.persistence = \"{persistence}\"\n"));
+    machine.serve(&mut recording, "a", 36);
+    machine.serve(&mut recording, "b", 4);
+    assert_safe(&recording, verify_writes);
+    assert!(recording.has_change("rename", ".seg") && recording.has_change("unlink", ".snap"));
+}
+
+#[test]
+fn acknowledged_writes_survive_with_dsync() {
+    assert_writes_survive("dsync");
+}
+
+#[test]
+fn acknowledged_writes_survive_with_odsync() {
+    assert_writes_survive("odsync");
+}
+
+#[test]
+fn acknowledged_writes_survive_with_direct() {
+    assert_writes_survive("direct");
+}
+
+#[test]
+fn a_member_without_syncs_violates_both_rules() {
+    let (machine, mut recording) = Machine::formatted(&format!("{SMALL_FILES}unsafe.persistence = \"none\"\n"));
+    machine.serve(&mut recording, "a", 1);
+    let violations = recording.violations(verify_writes);
+    assert!(violations[0].starts_with("after a power loss") && violations[1].starts_with("completion before the sync"));
+}
+
+#[test]
+fn acknowledged_writes_survive_after_a_kill_during_the_first_start() {
+    let (machine, recording) = Machine::formatted(SMALL_FILES);
+    assert_safe_with_kills(recording, |recording| machine.serve(recording, "a", 1), verify_writes);
+}
+
+#[test]
+fn init_is_durable_or_can_be_repeated() {
+    let (machine, recording) = Machine::new(SMALL_FILES);
+    let verify = |root: &Path, facts: &[&str]| {
+        if facts.is_empty() && is_blank(root) {
+            iosdb_server::format(&root.join(DATA), N0, &genesis()).map_err(|error| error.to_string())?;
+        }
+        require_keys(root, &genesis(), &[])
+    };
+    assert_safe_with_kills(recording, |recording| recording.run(&machine.command(&["init"]), DONE), verify);
+}
+
+#[test]
+fn a_restore_is_complete_or_leaves_a_blank_directory() {
+    let (mut machine, recording) = Machine::new(SMALL_FILES);
+    machine.cluster.start_member(0);
+    put(&mut machine.client(), "a", &value_of("a"));
+    let backup = machine.root.with_file_name("backup").display().to_string();
+    machine.cluster.ios(&["backup", &backup]);
+    let restore = |recording: &mut Recording| {
+        if is_blank(&machine.root) {
+            recording.run(&machine.command(&["restore", &backup]), DONE);
+        }
+    };
+    assert_safe_with_kills(recording, restore, |root, facts| match facts.is_empty() && is_blank(root) {
+        true => Ok(()),
+        false => require_keys(root, &genesis(), &["a"]),
+    });
+}
+
+#[test]
+fn a_sealed_member_keeps_its_data_and_never_starts_again() {
+    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
+    machine.serve(&mut recording, "a", 1);
+    recording.skip_crash_points();
+    let seal = machine.cluster.command(&["recover", "seal", machine.root.join(DATA).to_str().unwrap()]);
+    let verify = |root: &Path, facts: &[&str]| match require_keys(root, &genesis(), &["a0"]) {
+        Ok(()) => require(facts == ["a0"], "the seal is lost"),
+        Err(error) => require(error.contains("the data directory is sealed"), &error),
+    };
+    assert_safe_with_kills(recording, |recording| recording.run(&seal, DONE), verify);
+}
+
+#[test]
+fn a_backup_replaces_the_old_backup_atomically() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    machine.cluster.start_member(0);
+    let (mut client, file, mut versions) = (machine.client(), machine.root.join("backup"), vec![None]);
+    for key in ["a", "b"] {
+        put(&mut client, key, &value_of(key));
+        recording.run(&machine.cluster.command(&["backup", file.to_str().unwrap()]), DONE);
+        versions.push(Some(fs::read(&file).unwrap()));
+    }
+    assert_safe(&recording, |root, facts| {
+        require(versions[facts.len()..].contains(&fs::read(root.join("backup")).ok()), "the backup is lost or torn")
+    });
+}
+
+#[test]
+fn a_joining_disk_keeps_its_genesis_and_is_marked_until_it_votes() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    machine.cluster.start_member(0);
+    machine.cluster.leader();
+    let (id, leader) = (machine.cluster.add_machine(), machine.cluster.client_address(0).to_string());
+    let mut member = Running::start(&machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]));
+    eventually("the disk has joined", || machine.cluster.status(id).is_some_and(|status| status.leader.is_some()));
+    member.acknowledge("the disk may become a voter");
+    machine.cluster.ios(&["member", "add", "1", "--force"]);
+    eventually("the disk votes", || !Directory::is_joining(&machine.root.join(DATA)));
+    recording.finish(member);
+    assert_safe(&recording, |root, facts| {
+        if facts.is_empty() && is_blank(root) {
+            return Ok(());
+        }
+        require(open(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
+        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "the mark is lost")
+    });
+}
+
+#[test]
+fn a_member_that_has_served_without_a_journal_never_starts_again() {
+    let (machine, mut recording) = Machine::formatted("unsafe.forget = true\n");
+    machine.serve(&mut recording, "a", 1);
+    assert_safe(&recording, |root, keys| {
+        let is_refused = matches!(Directory::open(&root.join(DATA)), Err(DirectoryError::UsedWithoutJournal(_)));
+        require(keys.is_empty() || is_refused, "the mark is lost")
+    });
+}
+
+// ---- Syncs that are not for durability.
+
+/// One long sync would stall the group commits on the same disk.
+#[test]
+fn new_segments_and_backups_are_synced_in_pieces() {
+    let (machine, mut recording) =
+        Machine::formatted("journal.segment_records = 8\njournal.segment_bytes = \"3MiB\"\n");
+    machine.serve(&mut recording, "a", 1);
+    assert!(recording.unsynced_bytes_max() < 2 << 20);
+
+    let (mut machine, mut recording) = Machine::new("");
+    machine.cluster.start_member(0);
+    let mut client = machine.client();
+    (0..22).for_each(|number| put(&mut client, &number.to_string(), &vec![7; 1 << 19]));
+    recording.run(&machine.cluster.command(&["backup", machine.root.join("backup").to_str().unwrap()]), None);
+    assert!(recording.unsynced_bytes_max() < 10 << 20);
+}
+
+/// Only a sync waits for the device, so an idle member would not notice without it that its disk hangs.
+#[test]
+fn an_idle_member_syncs_its_directory() {
+    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
+    let (member, data) = (machine.start(), machine.root.join(DATA));
+    let syncs_at_start = member.syncs_of(&data);
+    eventually("the member syncs its directory again", || member.syncs_of(&data) > syncs_at_start);
+    recording.finish(member);
+}

@@ -1,0 +1,318 @@
+//! Records how real processes change one directory, and computes the states that a power loss can leave there.
+//!
+//! A *position* is an offset into the concatenated traces of all recorded processes. It serves as the time.
+
+use super::{
+    file_system::{Effect, FileSystem, Inode, Survival, read_image, write_image},
+    strace::{self, Call},
+};
+use crate::fixture::Process;
+use rand::Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+use tempfile::NamedTempFile;
+
+/// The lock file holds only a process id and is never synced, so the model leaves it out.
+const LOCK: &str = "LOCK";
+/// The number of states with random and torn changes at each crash point.
+const RANDOM_STATES: usize = 2;
+
+#[derive(Clone)]
+struct Change {
+    inode: Inode,
+    effect: Effect,
+    thread: u32,
+    /// The system call and its path, such as `rename data/identity`.
+    description: String,
+    made_at: usize,
+    durable_at: Option<usize>,
+}
+
+#[derive(Clone)]
+struct Descriptor {
+    offset: usize,
+    has_synchronous_writes: bool,
+}
+
+/// The history of a directory that was empty at first.
+#[derive(Clone, Default)]
+pub struct Recording {
+    root: PathBuf,
+    changes: Vec<Change>,
+    /// What processes see: the state with all changes.
+    page_cache: FileSystem,
+    descriptors: BTreeMap<usize, Descriptor>,
+    /// What the user was told so far, with the positions.
+    acknowledgements: Vec<(usize, String)>,
+    /// The first change that was not durable when its thread reported completion.
+    early_completion: Option<String>,
+    /// Crash points before this position are left out.
+    start: usize,
+    end: usize,
+}
+
+/// A process that is being recorded.
+pub struct Running {
+    process: Process,
+    trace: NamedTempFile,
+    log: NamedTempFile,
+    acknowledgements: Vec<(usize, String)>,
+}
+
+impl Running {
+    pub fn start(command: &Command) -> Self {
+        let [trace, log] = [(); 2].map(|()| NamedTempFile::new().unwrap());
+        let mut strace = strace::traced(command, trace.path());
+        let process = Process::start(strace.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log.reopen().unwrap()));
+        Self { process, trace, log, acknowledgements: Vec::new() }
+    }
+
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.log.path()).unwrap()
+    }
+
+    /// Notes that the user has just learned `fact`.
+    pub fn acknowledge(&mut self, fact: &str) {
+        self.acknowledgements.push((self.trace.as_file().metadata().unwrap().len() as usize, fact.to_owned()));
+    }
+
+    /// How often the process has synced this directory so far.
+    pub fn syncs_of(&self, path: &Path) -> usize {
+        let trace = fs::read_to_string(self.trace.path()).unwrap();
+        let calls = strace::parse(&trace[..trace.rfind('\n').unwrap_or(0)], 0);
+        calls.iter().filter(|call| call.name == "fsync" && call.descriptor().1 == path).count()
+    }
+}
+
+// ---- Recording.
+
+impl Recording {
+    /// Creates the directory `root`. Its path must contain no symbolic link.
+    pub fn new(root: &Path) -> Self {
+        fs::create_dir(root).unwrap();
+        Self { root: root.to_owned(), ..Self::default() }
+    }
+
+    /// Records a command that must succeed. Its exit acknowledges `fact`.
+    pub fn run(&mut self, command: &Command, fact: Option<&str>) {
+        self.finish(Running::start(command));
+        self.acknowledgements.extend(fact.map(|fact| (self.end, fact.to_owned())));
+    }
+
+    /// Closes the standard input of a process, waits for its successful exit, and adds its system calls.
+    pub fn finish(&mut self, mut running: Running) {
+        drop(running.process.0.stdin.take());
+        assert_eq!(running.process.end().0, Some(0), "{}", running.log());
+        let trace = fs::read_to_string(running.trace.path()).unwrap();
+        strace::parse(&trace, self.end).iter().for_each(|call| self.add(call));
+        self.acknowledgements.extend(running.acknowledgements.into_iter().map(|(at, fact)| (self.end + at, fact)));
+        self.end += trace.len();
+        let mut real = read_image(&self.root);
+        real.retain(|path, _| !path.ends_with(LOCK));
+        assert!(real == self.page_cache.image(), "a system call that the model does not know has changed the files");
+    }
+
+    fn add(&mut self, call: &Call) {
+        match &call.name[..] {
+            "exit" | "exit_group" => self.check_completion(call.thread),
+            "write" if call.descriptor().1 == Path::new("anon_inode:[eventfd]") => self.check_completion(call.thread),
+            name if ["open", "mkdir", "rename", "unlink"].iter().any(|prefix| name.starts_with(prefix)) => {
+                let paths: Option<Vec<_>> = call.paths().iter().map(|path| self.relative(path)).collect();
+                paths.inspect(|paths| self.add_call_on_paths(call, paths));
+            }
+            _ => _ = self.relative(&call.descriptor().1).inspect(|path| self.add_call_on_descriptor(call, path)),
+        }
+    }
+
+    /// The path below the root, or `None` if the model leaves this path out.
+    fn relative(&self, path: &Path) -> Option<PathBuf> {
+        path.strip_prefix(&self.root).ok().filter(|path| !path.ends_with(LOCK)).map(Path::to_owned)
+    }
+
+    fn inode(&self, path: &Path) -> Inode {
+        self.page_cache.lookup(path).unwrap_or_else(|| panic!("the model has no file {}", path.display()))
+    }
+
+    fn add_call_on_paths(&mut self, call: &Call, paths: &[PathBuf]) {
+        let name = |path: &Path| path.file_name().unwrap().to_owned();
+        let change_parent = |recording: &mut Self, path: &Path, effect| {
+            _ = recording.push(call, path, recording.inode(path.parent().unwrap()), effect);
+        };
+        // A position is unique, so it serves as the number of a new inode.
+        let link_new = |path: &Path| Effect::Link { name: name(path), target: call.ended_at, old: None };
+        match (&call.name[..], paths) {
+            ("openat", [path]) => {
+                let has_synchronous_writes = call.has_flag("O_DSYNC") || call.has_flag("O_SYNC");
+                self.descriptors.insert(call.result, Descriptor { offset: 0, has_synchronous_writes });
+                match self.page_cache.lookup(path) {
+                    None if call.has_flag("O_CREAT") => {
+                        self.push(call, path, call.ended_at, Effect::CreateFile);
+                        change_parent(self, path, link_new(path));
+                    }
+                    Some(inode) if call.has_flag("O_TRUNC") => _ = self.push(call, path, inode, Effect::SetLength(0)),
+                    _ => {}
+                }
+            }
+            ("mkdir" | "mkdirat", [path]) => {
+                self.push(call, path, call.ended_at, Effect::CreateDirectory).durable_at = Some(call.ended_at);
+                change_parent(self, path, link_new(path));
+            }
+            ("unlink" | "unlinkat", [path]) => change_parent(self, path, Effect::Unlink(name(path))),
+            (_, [old, new]) if old.parent() == new.parent() => {
+                let rename = Effect::Link { name: name(new), target: self.inode(old), old: Some(name(old)) };
+                change_parent(self, new, rename);
+            }
+            _ => panic!("the model does not know {} with {paths:?}", call.name),
+        }
+    }
+
+    fn add_call_on_descriptor(&mut self, call: &Call, path: &Path) {
+        let inode = self.inode(path);
+        let descriptor = self.descriptors.get_mut(&call.descriptor().0).expect("the process has opened the file");
+        let is_synchronous = descriptor.has_synchronous_writes && call.name.contains("write");
+        let effect = match &call.name[..] {
+            "fsync" | "fdatasync" => {
+                let is_covered = |change: &&mut Change| change.inode == inode && change.made_at < call.began_at;
+                for change in self.changes.iter_mut().filter(is_covered) {
+                    change.durable_at.get_or_insert(call.ended_at);
+                }
+                return;
+            }
+            "lseek" => return descriptor.offset = call.result,
+            "write" | "writev" => {
+                descriptor.offset += call.result;
+                Effect::Write { offset: descriptor.offset - call.result, bytes: call.data() }
+            }
+            "pwrite64" => Effect::Write { offset: call.number_from_end(0), bytes: call.data() },
+            "fallocate" => Effect::Write { offset: call.number_from_end(1), bytes: vec![0; call.number_from_end(0)] },
+            "ftruncate" => Effect::SetLength(call.number_from_end(0)),
+            name => panic!("the model does not know {name}"),
+        };
+        let change = self.push(call, path, inode, effect);
+        if is_synchronous {
+            (change.made_at, change.durable_at) = (call.began_at, Some(call.ended_at));
+        }
+    }
+
+    fn push(&mut self, call: &Call, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
+        self.page_cache.apply(inode, &effect, Survival::Kept);
+        let (thread, description) = (call.thread, format!("{} {}", call.name, path.display()));
+        self.changes.push(Change { inode, effect, thread, description, made_at: call.ended_at, durable_at: None });
+        self.changes.last_mut().unwrap()
+    }
+
+    /// A disk worker reports completion by waking the event loop, and any other thread by ending.
+    fn check_completion(&mut self, thread: u32) {
+        let unsynced = self.changes.iter().find(|change| change.thread == thread && change.durable_at.is_none());
+        self.early_completion = self.early_completion.take().or(unsynced.map(|change| change.description.clone()));
+    }
+}
+
+// ---- Crashes.
+
+impl Recording {
+    /// Leaves out the crash points so far, because they belong to the preparation of a test.
+    pub fn skip_crash_points(&mut self) {
+        self.start = self.end + 1;
+    }
+
+    /// The last moment of each sync, and the end. Between two syncs, changes and acknowledgements only accumulate. So
+    /// an earlier moment has no state that the next crash point lacks, and no stricter requirement.
+    fn crash_points(&self) -> BTreeSet<usize> {
+        let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
+        syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
+    }
+
+    /// For each crash point, the recording of a process that was killed there. Its unsynced changes stay in the page
+    /// cache. Each step of the iterator puts the real directory into that state, for the next process.
+    pub fn kills(&self) -> impl Iterator<Item = Self> {
+        self.crash_points().into_iter().map(|at| {
+            let mut killed = Self { start: at, end: at + 1, ..self.clone() };
+            killed.changes.retain(|change| change.made_at < at);
+            killed.changes.iter_mut().for_each(|change| _ = change.durable_at.take_if(|durable_at| *durable_at >= at));
+            killed.acknowledgements.retain(|(position, _)| *position <= at);
+            killed.page_cache = killed.state(at, &BTreeMap::new());
+            write_image(&self.root, &killed.page_cache.image());
+            killed
+        })
+    }
+
+    /// The state at a position. `survivals` has indexes of changes; all other changes are kept.
+    fn state(&self, at: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
+        let mut state = FileSystem::default();
+        for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < at) {
+            state.apply(change.inode, &change.effect, survivals.get(&index).copied().unwrap_or(Survival::Kept));
+        }
+        state
+    }
+
+    /// The indexes of the changes that are made but not durable at a position.
+    fn unsynced(&self, at: usize) -> Vec<usize> {
+        let is_unsynced = |change: &Change| change.made_at < at && change.durable_at.is_none_or(|end| end >= at);
+        (0..self.changes.len()).filter(|index| is_unsynced(&self.changes[*index])).collect()
+    }
+
+    /// Returns the violations of two rules:
+    /// - `verify` accepts what a power loss leaves. It gets a real directory, and the facts acknowledged until then.
+    /// - The changes of a thread are durable when the thread reports completion. The simulator's disk assumes this.
+    pub fn violations(&self, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
+        // The states are in memory, because opening a data directory syncs it.
+        let directory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let bad_state = self.crash_points().into_iter().find_map(|at| {
+            let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= at);
+            let (facts, unsynced): (Vec<_>, _) = (acknowledged.map(|(_, fact)| &fact[..]).collect(), self.unsynced(at));
+            survival_patterns(unsynced.len(), at as u64).into_iter().find_map(|pattern| {
+                let survivals = unsynced.iter().copied().zip(pattern).collect();
+                write_image(directory.path(), &self.state(at, &survivals).image());
+                let error = verify(directory.path(), &facts).err()?;
+                let describe =
+                    |(index, survival): (&usize, _)| format!("{survival:?}: {}", self.changes[*index].description);
+                let changes: Vec<String> = survivals.iter().map(describe).collect();
+                Some(format!("after a power loss: {error}. The unsynced changes were {changes:?}"))
+            })
+        });
+        let early = self.early_completion.iter().map(|change| format!("completion before the sync of: {change}"));
+        bad_state.into_iter().chain(early).collect()
+    }
+
+    /// Whether the description of some change has this system call, in any variant, and this part of a path.
+    pub fn has_change(&self, call: &str, path: &str) -> bool {
+        self.changes.iter().any(|change| change.description.starts_with(call) && change.description.contains(path))
+    }
+
+    /// The most bytes that were ever written but not synced. `fallocate` writes no data, so it does not count.
+    pub fn unsynced_bytes_max(&self) -> usize {
+        let bytes = |index: usize| match &self.changes[index] {
+            Change { effect: Effect::Write { bytes, .. }, description, .. }
+                if !description.starts_with("fallocate") =>
+            {
+                bytes.len()
+            }
+            _ => 0,
+        };
+        self.crash_points().into_iter().map(|at| self.unsynced(at).into_iter().map(bytes).sum()).max().unwrap()
+    }
+}
+
+/// Selects outcomes for `count` unsynced changes: each prefix survives, each change alone, all but one, and some random
+/// subsets. For up to three changes, these are all subsets.
+fn survival_patterns(count: usize, seed: u64) -> BTreeSet<Vec<Survival>> {
+    let pattern = |is_kept: &dyn Fn(usize) -> bool| {
+        (0..count).map(|index| if is_kept(index) { Survival::Kept } else { Survival::Lost }).collect()
+    };
+    let mut patterns = BTreeSet::new();
+    for chosen in 0..=count {
+        patterns.insert(pattern(&|index| index < chosen));
+        patterns.insert(pattern(&|index| index == chosen));
+        patterns.insert(pattern(&|index| index != chosen));
+    }
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let mut draw = |_| if rng.random_bool(0.25) { Survival::Lost } else { Survival::Torn(rng.random()) };
+    patterns.extend((0..RANDOM_STATES).map(|_| (0..count).map(&mut draw).collect()));
+    patterns
+}

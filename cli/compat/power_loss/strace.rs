@@ -1,0 +1,111 @@
+//! Runs a program under `strace`, and parses the system calls that it made.
+
+use crate::{fixture::clean, tools::tool};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// The calls that change or sync files, and those that end a thread. A `?` marks a call that some processors lack.
+const CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,?mkdir,mkdirat,\
+                     ?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
+/// Delays each group commit by 2 ms, so that a reply that does not wait for the sync arrives before the sync ends.
+const SLOW_SYNCS: &str = "inject=fdatasync:delay_enter=2000";
+
+/// A system call that has not failed.
+pub struct Call {
+    pub thread: u32,
+    pub name: String,
+    arguments: String,
+    /// Zero for a call that does not return.
+    pub result: usize,
+    /// Positions in the trace, in bytes. `strace` stops a thread while it prints, so positions respect causality.
+    pub began_at: usize,
+    pub ended_at: usize,
+}
+
+/// A command that runs `program` and writes its system calls to the file `trace`.
+pub fn traced(program: &Command, trace: &Path) -> Command {
+    let mut strace = tool("strace");
+    clean(&mut strace);
+    // `-y` prints the path of each file descriptor, and `-xx` prints all paths and data in hexadecimal.
+    strace.args(["-f", "--seccomp-bpf", "-qq", "-y", "-xx", "-s", "16777216"]);
+    strace.args(["-e", "signal=none", "-e", CALLS, "-e", SLOW_SYNCS, "-o"]).arg(trace);
+    strace.arg(program.get_program()).args(program.get_args());
+    strace
+}
+
+/// The calls in the order in which they ended. Their positions count from `position`.
+pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
+    let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
+    for line in trace.lines() {
+        let (line_start, ended_at) = (position, position + line.len());
+        position = ended_at + 1;
+        let (thread, text) = line.split_once(' ').expect("a line begins with a thread id");
+        let (thread, text) = (thread.parse().unwrap(), text.trim_start());
+        if let Some(head) = text.strip_suffix(" <unfinished ...>") {
+            unfinished.insert(thread, (line_start, head));
+            continue;
+        }
+        let (began_at, text) = match text.strip_prefix("<... ").and_then(|rest| rest.split_once(" resumed>")) {
+            Some((_, tail)) => unfinished.remove(&thread).map(|(at, head)| (at, format!("{head}{tail}"))).unwrap(),
+            None => (line_start, text.to_owned()),
+        };
+        // A call has no result if the process ends during it.
+        let Some((call, result)) = text.rsplit_once(" = ") else { continue };
+        let (name, arguments) = call.trim_end().trim_end_matches(')').split_once('(').unwrap();
+        let result = if name.starts_with("exit") { "0" } else { result.split(['<', ' ']).next().unwrap() };
+        if let Ok(result) = result.parse() {
+            calls.push(Call { thread, name: name.into(), arguments: arguments.into(), result, began_at, ended_at });
+        }
+    }
+    calls
+}
+
+impl Call {
+    /// The file descriptor in the first argument, and the path of its file.
+    pub fn descriptor(&self) -> (usize, PathBuf) {
+        let (number, rest) = self.arguments.split_once('<').expect("the first argument is a file descriptor");
+        (number.parse().unwrap(), decode_path(rest.split_once('>').unwrap().0))
+    }
+
+    /// The path arguments, each joined to the directory descriptor before it.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let (mut paths, mut directory) = (Vec::new(), PathBuf::new());
+        for argument in self.arguments.split(", ") {
+            if let Some((_, path)) = argument.split_once('<') {
+                directory = decode_path(path.split_once('>').unwrap().0);
+            } else if argument.starts_with('"') {
+                paths.push(directory.join(decode_path(argument.trim_matches('"'))));
+            }
+        }
+        paths
+    }
+
+    /// The bytes that the call has written.
+    pub fn data(&self) -> Vec<u8> {
+        let mut data = self.arguments.split('"').skip(1).step_by(2).map(decode).collect::<Vec<_>>().concat();
+        data.truncate(self.result);
+        data
+    }
+
+    /// A numeric argument, counted from the last one.
+    pub fn number_from_end(&self, index: usize) -> usize {
+        self.arguments.rsplit(", ").nth(index).unwrap().parse().unwrap()
+    }
+
+    pub fn has_flag(&self, flag: &str) -> bool {
+        self.arguments.split([',', ' ', '|']).any(|word| word == flag)
+    }
+}
+
+/// Decodes text such as `\x69\x6f`.
+fn decode(text: &str) -> Vec<u8> {
+    let digit = |letter: u8| if letter <= b'9' { letter - b'0' } else { letter - b'a' + 10 };
+    text.as_bytes().as_chunks().0.iter().map(|&[_, _, high, low]| digit(high) << 4 | digit(low)).collect()
+}
+
+fn decode_path(text: &str) -> PathBuf {
+    String::from_utf8_lossy(&decode(text)).into_owned().into()
+}
