@@ -170,9 +170,9 @@ impl Directory {
     /// Opens and locks a formatted directory.
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         check_formatted(path)?;
-        // Formatting may have been interrupted before the identity's name was durable. Also, directories created by
-        // the first version of Ios have no snapshot folder.
-        perform(formatting::subdirectories(path))?;
+        // Directories created by the first version of Ios have no snapshot folder. The sync also covers the name of an
+        // identity whose writer was killed.
+        perform(formatting::subdirectories(path).into_iter().chain([Step::Sync(path.to_owned())]))?;
         let directory = Self::lock(path)?;
         directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
         Ok(directory)

@@ -2,8 +2,8 @@
 //!
 //! The next attempt starts from the beginning and finds whatever the previous attempt left. Three rules make that work:
 //! - Each step is idempotent.
-//! - The names of all directories are durable before an identity exists. A directory may exist although the sync of its
-//!   parent was interrupted, so the parents of existing directories are synced too.
+//! - The names of the directory and of its ancestors are durable before an identity exists. A directory may exist
+//!   although the sync of its parent was interrupted, so the parents of existing directories are synced too.
 //! - The identity is written to a temporary file and renamed, so it appears atomically. Once it exists, the directory
 //!   counts as formatted.
 
@@ -46,10 +46,10 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     steps
 }
 
-/// The steps that create missing subdirectories and make all entries of the data directory durable.
-pub(super) fn subdirectories(path: &Path) -> [Step; 3] {
-    let make = |name| Step::CreateDirectory(path.join(name), 0o700);
-    [make(LOG), make(SNAPSHOTS), sync(path)]
+/// The steps that create missing subdirectories. They need no sync of their own: no file is created in them before
+/// [`mark`] or the opening of the data directory has synced their names.
+pub(super) fn subdirectories(path: &Path) -> [Step; 2] {
+    [LOG, SNAPSHOTS].map(|name| Step::CreateDirectory(path.join(name), 0o700))
 }
 
 /// The steps that mark the directory as being formatted.

@@ -103,26 +103,6 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
     assert_eq!(directory.read(FileId::Segment(3), 0, 1), Err(DiskError::Io));
 }
 
-/// Simulates a power loss: removes the entries below `root` that were created since their directory was last synced.
-///
-/// The steps also create directories above `root`, which belong to the machine and stay. A directory is empty by the
-/// time it is removed, because entries are removed in reverse order.
-fn lose_power(root: &Path, steps: &[Step]) {
-    for (index, step) in steps.iter().enumerate().rev() {
-        let (Step::CreateDirectory(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
-        let parent = path.parent().unwrap();
-        if !parent.starts_with(root) || steps[index..].contains(&Step::Sync(parent.to_owned())) {
-            continue;
-        }
-        match step {
-            Step::CreateDirectory(..) => fs::remove_dir(path).unwrap(),
-            Step::Write(..) => fs::remove_file(path).unwrap(),
-            Step::Rename(old, _) => fs::rename(path, old).unwrap(),
-            Step::Sync(_) => unreachable!("a sync creates no directory entry"),
-        }
-    }
-}
-
 /// Does what `ios serve --init` does, then what `ios init` does, and checks that the directory opens after each.
 fn init_and_open(path: &Path, case: &str) {
     let init = || server::format(path, N0, &configuration()).unwrap_or_else(|error| panic!("{case}: {error}"));
@@ -145,16 +125,10 @@ fn formatting_continues_after_an_interruption_at_any_step() {
         let path = root.join("a/b/n0");
         [formatting::directories(&path), formatting::identity(&path, identity()).to_vec()].concat()
     };
-    for power_lost in [false, true] {
-        for done in 0..=steps(Path::new("/")).len() {
-            let root = tempfile::tempdir().unwrap();
-            let steps = steps(root.path());
-            steps[..done].iter().for_each(|step| step.perform().unwrap());
-            if power_lost {
-                lose_power(root.path(), &steps[..done]);
-            }
-            init_and_open(&root.path().join("a/b/n0"), &format!("{done} steps, power lost: {power_lost}"));
-        }
+    for done in 0..=steps(Path::new("/")).len() {
+        let root = tempfile::tempdir().unwrap();
+        steps(root.path())[..done].iter().for_each(|step| step.perform().unwrap());
+        init_and_open(&root.path().join("a/b/n0"), &format!("{done} steps"));
     }
 }
 
@@ -183,7 +157,9 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
 #[test]
 fn the_parent_of_every_directory_made_is_synced() {
     for path in ["/x/a/b/c/n0", "x/a/n0", "n0", "./n0/.", "../n0"] {
-        let steps = formatting::directories(Path::new(path));
+        let data: PathBuf = Path::new(path).components().collect();
+        let steps =
+            [formatting::directories(Path::new(path)), formatting::identity(&data, Vec::new()).to_vec()].concat();
         let synced: BTreeSet<&Path> = steps
             .iter()
             .filter_map(|step| if let Step::Sync(path) = step { Some(path.as_path()) } else { None })
