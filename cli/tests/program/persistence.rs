@@ -43,6 +43,6 @@ fn killed_member_keeps_its_writes_in_every_mode() {
         }
         cluster.leader();
         assert_eq!(cluster.ios(&["ls"]), expected, "{name}, after the last kill");
-        assert!(!cluster.log(0).contains("is refused here"), "{name}");
+        assert!(!cluster.log(0).contains("refuses persistence"), "{name}");
     }
 }
