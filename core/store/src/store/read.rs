@@ -109,7 +109,9 @@ impl Store {
             return self.read_sorted_range(range, at, writer);
         }
         let mut found = writer.pairs(false);
-        if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && at >= self.revision {
+        // Inside a request that has changed keys, the latest change is above the store's revision.
+        let is_current = at >= self.history.latest();
+        if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && is_current {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
             found.end(self.len() as u64 > u64::from(range.limit), b"");
             return Ok(());

@@ -129,3 +129,11 @@ fn old_revisions_of_a_hot_key_are_found_quickly_and_correctly() {
         assert_eq!(state(&harness.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
     }
 }
+
+#[test]
+fn a_count_at_a_revision_ignores_the_changes_of_its_own_request() {
+    let mut harness = Harness::default();
+    let count = Operation::Range(Range { at: Revision(1), part: Part::Count, ..Range::new(Keys::ALL) });
+    let before = harness.run_one(count);
+    assert!(show(&harness.run(&[put(b"k", b"v"), count])).ends_with(&format!("; {before}")));
+}
