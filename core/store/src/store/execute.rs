@@ -201,12 +201,12 @@ impl Store {
         let mut deleted = Vec::new();
         let mut next = None;
         for (key, entry) in self.entries_at(keys, Revision(u64::MAX)) {
-            if entry.is_some_and(|entry| entry.metadata.modified == execution.revision) && !execution.may_rewrite {
-                return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
-            }
             if deleted.len() == limit as usize {
                 next = Some(key.clone());
                 break;
+            }
+            if entry.is_some_and(|entry| entry.metadata.modified == execution.revision) && !execution.may_rewrite {
+                return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
             writer.visit()?;
             writer.charge_deletion(deletion_bytes(key.as_slice()))?;

@@ -628,3 +628,11 @@ fn allow_rewrites_permits_several_writes_to_one_key() {
     );
     assert_eq!(harness.run_one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
 }
+
+#[test]
+fn a_deletion_may_end_before_a_key_that_its_request_has_written() {
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b"1")]);
+    harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::ALL, limit: 1, previous: false }]);
+    assert_eq!(harness.store.iter().map(|pair| pair.key).collect::<Vec<_>>(), [b"b"]);
+}
