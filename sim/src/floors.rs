@@ -10,7 +10,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Availability => 70.0,
         Oracle::Wakeup => 50.0,
         Oracle::Lock => 20.0,
-        Oracle::Exclusivity | Oracle::Transaction => 15.0,
+        Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         // Only seeds with a load and without lost messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,

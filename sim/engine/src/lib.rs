@@ -31,6 +31,7 @@ mod outcome;
 mod scenario;
 mod shrink;
 mod simulation;
+mod store_model;
 mod story;
 mod subject;
 mod sweep;

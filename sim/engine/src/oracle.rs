@@ -78,9 +78,9 @@ oracles! {
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
     Lock = "lock",
-    /// A request takes effect as a whole or not at all. The keys of a lease are deleted together, at the log time at
-    /// which the lease is due to expire. A read at an earlier revision returns the state of that time.
-    Transaction = "transaction",
+    /// Every reply of the store, every refusal for its quota or an alarm, and the state of every member agree with a
+    /// naive model that executes the same log.
+    Model = "model",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability",

@@ -154,6 +154,8 @@ counters! {
     ClientDisconnects: Fault = "client_disconnects",
     /// Clients whose process died.
     ClientCrashes: Fault = "client_crashes",
+    /// Clients that were closed in an orderly way.
+    ClientCloses: Fault = "client_closes",
     /// Members that an operator inspected.
     Inspections: Fault = "inspections",
     /// Members that reported wrong hashes of their state.
@@ -277,8 +279,6 @@ counters! {
     WatchesCompacted: Protocol = "watches_compacted",
     /// How often a client got the lock, the leadership or a permit.
     LocksTaken: Protocol = "locks_taken",
-    /// Reads of accounts as they were at an earlier revision.
-    HistoricalReads: Protocol = "old_reads",
     /// Client requests that were executed.
     Executed: Protocol = "executed",
     /// Duplicate requests that were answered with the original reply.

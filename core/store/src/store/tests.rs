@@ -9,8 +9,8 @@ use crate::{
 use alloc::{format, string::String, vec};
 use iosdb_core::{Index, Span};
 
+mod history;
 mod quota;
-mod random;
 mod restore;
 mod sessions;
 mod snapshot;

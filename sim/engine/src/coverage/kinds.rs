@@ -3,10 +3,17 @@
 //! The macro writes an exhaustive match for every enum below, so a new variant does not compile until it is listed.
 //! Variants after `never` need not occur.
 
+use super::store::StoreOption;
+use crate::scenario::ClaimKind;
 use iosdb_checker::history::{Answer, Verb};
 use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown, Thrifty,
-    message::{Admin, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
+    client::ClientInput,
+    message::{Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
+};
+use iosdb_store::{
+    ExecutionError, Keys, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,
+    recipes::{RecipeInput, Report},
 };
 
 /// An enum whose variants are coverage goals of a campaign.
@@ -16,14 +23,14 @@ pub trait Kind {
 }
 
 macro_rules! kinds {
-    ($($name:ident { $($variant:ident)* } $(never { $($other:ident)* })?;)*) => {
+    ($($name:ident $(<$lifetime:lifetime>)? { $($variant:ident)* } $(never { $($other:ident)* })?;)*) => {
         /// Each enum with the names of its variants.
         const TABLE: &[(&str, &[&str])] = &[$((stringify!($name), &[$(stringify!($variant),)*]),)*];
 
         /// The row of each enum in the table.
         enum Position { $($name,)* }
 
-        $(impl Kind for $name {
+        $(impl Kind for $name $(<$lifetime>)? {
             fn number(&self) -> Option<usize> {
                 enum Variant { $($variant,)* }
                 const FIRST: usize = variant_count(Position::$name as usize);
@@ -57,12 +64,39 @@ kinds! {
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
-        NoChange
-    } never { Full Alarm };
+        NoChange Full Alarm
+    };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store never gives the `never` answers while replies stay below their size limit.
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
+    Operation<'_> {
+        Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
+        AllowRewrites Alarm
+    };
+    Keys<'_> { One Between From };
+    Part { Entries Keys Count };
+    SortBy { Key Version Created Modified Value };
+    PutLease { To Keep };
+    Relation { Equal NotEqual Less Greater };
+    Target<'_> { Value Version Created Modified Lease };
+    AlarmKind { NoSpace Corrupt };
+    StoreOption {
+        RangeAtRevision RangeAtNegativeRevision RangeLimit RangeDescending RangeModifiedFilter RangeCreatedFilter
+        PutKeepsValue PutWithLease PutPrevious DeleteLimit DeletePrevious SequentialWithLease CompareInterval
+        NestedTransaction GrantWithId GrantWithoutId ShowLeaseKeys LeasesFrom AlarmRaised AlarmCleared WatchPrevious
+        WatchNoPuts WatchNoDeletes WatchStale
+    };
+    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done };
+    // A member refuses a malformed request before it is proposed.
+    ExecutionError {
+        DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision
+    } never { Malformed TooLarge };
+    // The recipes whose claims were held. `Report::Leader` stands for the remaining recipe, the observer.
+    ClaimKind { Lock Election Semaphore Lease Contender };
+    RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };
+    Report { Waiting Held Unconfirmed Retrying Proclaimed NotProclaimed Leader Ended };
+    ClientInput { Submit Connected Disconnected Received Receiving Watch Consumed Unwatch Wake Close };
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };

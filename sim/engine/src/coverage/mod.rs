@@ -8,6 +8,7 @@
 
 mod kinds;
 pub(crate) mod limits;
+mod store;
 
 use crate::scenario::Scenario;
 use iosdb_core::message::{Body, ClientRequest};

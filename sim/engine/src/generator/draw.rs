@@ -41,6 +41,8 @@ pub(crate) enum Substream {
     SparedStableMembers,
     /// Whether the configuration changes, and how.
     Changes,
+    /// The clients with random requests, and their alarms and quota.
+    RandomRequests,
     /// Whether the log is bounded by its size in bytes, and how tightly.
     ByteLimits = 16,
     /// The number of bank clients.

@@ -48,14 +48,14 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
 /// before the log is full, or the leader refuses all requests until the snapshot is done. A snapshot holds the keys and
-/// the history of changes, including those of locks and bank transfers. So this function runs after the lengths of the
+/// the history of changes, including those of the other workloads. So this function runs after the lengths of the
 /// history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);
-    let lock_and_bank_bytes =
-        if workload.lockers > 0 || workload.bank_clients > 0 { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
-    let history = value * u64::from(workload.ops) + lock_and_bank_bytes;
+    let has_other_writers = workload.lockers > 0 || workload.bank_clients > 0 || workload.random_clients > 0;
+    let other_bytes = if has_other_writers { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
+    let history = value * u64::from(workload.ops) + other_bytes;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
 }
@@ -86,6 +86,8 @@ mod tests {
         "ops",
         "think",
         "bank_clients",
+        "random_clients",
+        "quota_bytes",
         "observers",
         "lease",
     ];

@@ -18,6 +18,7 @@ mod limits;
 mod links;
 mod overload;
 mod points;
+mod random_requests;
 mod rare;
 mod repairs;
 mod single_faults;
@@ -39,6 +40,7 @@ use iosdb_core::Span;
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
+use random_requests::random_requests;
 use rare::add_rare_fault;
 use repairs::repairs;
 use spared_core::spared_core;
@@ -198,6 +200,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     }
     scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
     limit_locks(&mut scenario, kinds.clock_jumps);
+    random_requests(&mut Draw::substream(seed, Substream::RandomRequests), &mut scenario);
     if scenario.workload.lockers > 0 {
         claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
     }
@@ -272,20 +275,24 @@ fn watches_and_locks(draw: &mut Draw, workload: &mut Workload) {
 }
 
 fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
-    workload.claim = match draw.range(0, 11) {
+    workload.claim = match draw.range(0, 13) {
         0..4 => ClaimKind::Lock,
         4..8 => ClaimKind::Election,
         8..11 => ClaimKind::Semaphore(draw.range(2, 3) as u8),
+        11..13 => ClaimKind::Contender,
         _ => ClaimKind::Lease,
     };
     // A semaphore needs more lockers than permits, or nobody waits.
     workload.lockers = workload.lockers.max(workload.claim.permits() * 2 - 1);
+    if workload.claim == ClaimKind::Contender {
+        workload.lockers = workload.lockers.max(2);
+    }
     workload.observers = if workload.claim == ClaimKind::Election { draw.range(0, 2) as u8 } else { 0 };
     workload.claim_faults = !calm && !draw.one_in(3);
 }
 
 fn bank_clients(draw: &mut Draw) -> u8 {
-    if draw.one_in(4) { draw.range(1, 4) as u8 } else { 0 }
+    if draw.one_in(16) { draw.range(1, 4) as u8 } else { 0 }
 }
 
 /// The guarantees of client leases hold only while all clocks run at nearly the same rate.
@@ -293,9 +300,6 @@ fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, has_clock_jump
     // A leader lease states the largest rate error of the scenario's clocks.
     if has_clock_jumps || cluster.lease.is_some_and(|lease| lease.clock_error_ppm > QUARTZ_ERROR_PPM_MAX) {
         workload.lockers = 0;
-    }
-    if workload.needs_whole_history() {
-        cluster.history_bytes = Cluster::default().history_bytes;
     }
 }
 
@@ -563,6 +567,11 @@ pub(super) mod tests {
         "claim=election",
         "claim=semaphore:",
         "claim=lease",
+        "claim=contender",
+        "random_clients=",
+        "alarms=on",
+        "quota_bytes=",
+        "close c",
         "observers=",
         "claim_faults=on",
         "\ncalm\n",

@@ -8,8 +8,8 @@ use super::{
 use crate::scenario::{
     Action, ClientId, Cluster, FaultDuration, Flap, Target,
     faults::{
-        Blocked, Component, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump, Miscount,
-        Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
+        Blocked, CloseClient, Component, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump,
+        Miscount, Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
     },
 };
 use iosdb_core::{NodeId, Span, Time};
@@ -101,13 +101,14 @@ fn skews(random: &mut RandomFaults<'_>) {
     });
 }
 
-/// Pauses, disconnects or crashes clients.
+/// Pauses, disconnects, closes or crashes clients.
 fn client_faults(random: &mut RandomFaults<'_>) {
     random.add_several(random.kinds.clients, 4, |draw, cluster, duration| {
         let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
-        match draw.range(0, 2) {
+        match draw.range(0, 3) {
             0 => PauseClient { client, fault_duration: Some(duration).into() }.into(),
             1 => Disconnect { client }.into(),
+            2 => CloseClient { client }.into(),
             _ => CrashClient { client }.into(),
         }
     });

@@ -137,12 +137,9 @@ impl Ghost {
         self.highest_executed = base;
     }
 
-    /// Records that a member has executed the entry that starts a restored cluster. Returns whether it is the first
-    /// member to do so.
-    pub fn record_restored_start(&mut self, index: Index, first: u64) -> bool {
-        let is_first = self.stamps.restored_start.is_none();
+    /// Records that a member has executed the entry that starts a restored cluster.
+    pub fn record_restored_start(&mut self, index: Index, first: u64) {
         self.stamps.restored_start.get_or_insert((index, first));
-        is_first
     }
 
     /// Records a forward jump of a node's clock, which may advance log time.
@@ -168,6 +165,10 @@ impl Ghost {
     /// The result of executing `index`, if a member has done that.
     pub fn outcome(&self, index: Index) -> Option<Outcome> {
         self.log.outcome(index)
+    }
+
+    pub fn epochs(&self) -> &epochs::Epochs {
+        self.log.epochs()
     }
 
     /// The last epoch, which every member must eventually enter.

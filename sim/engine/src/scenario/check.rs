@@ -89,19 +89,9 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
     clocks(scenario).map_err(in_directive("clocks"))?;
     workload(scenario).map_err(in_directive("workload"))?;
-    history_size(scenario).map_err(in_directive("workload"))?;
     require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
     liveness(scenario).map_err(in_directive("liveness"))
-}
-
-fn history_size(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
-    let minimum = Cluster::default().history_bytes;
-    require(!workload.needs_whole_history() || cluster.history_bytes >= minimum, || {
-        format!(
-            "lockers and bank clients need the whole history: set history_bytes to at least {minimum}, or leave it out"
-        )
-    })
 }
 
 fn cluster(cluster: &Cluster) -> Result<(), String> {
@@ -203,6 +193,7 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas are above 100% together".into())?;
+    require(!workload.alarms || workload.lockers == 0, || "an alarm would make the lockers fail".into())?;
     time(workload.lease)?;
     range("think", workload.think)
 }

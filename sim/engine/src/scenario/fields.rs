@@ -133,11 +133,12 @@ impl Value for ClaimKind {
         match (text, text.strip_prefix("semaphore:").map(str::parse)) {
             ("lock", _) => Ok(ClaimKind::Lock),
             ("election", _) => Ok(ClaimKind::Election),
+            ("contender", _) => Ok(ClaimKind::Contender),
             ("lease", _) => Ok(ClaimKind::Lease),
             (_, Some(Ok(permits @ 1..))) => Ok(ClaimKind::Semaphore(permits)),
-            _ => {
-                Err(format!("\"{text}\" is none of lock, election, lease and semaphore:PERMITS with 1 to 255 permits"))
-            }
+            _ => Err(format!(
+                "\"{text}\" is none of lock, election, lease, contender and semaphore:PERMITS with 1 to 255 permits"
+            )),
         }
     }
     fn write(&self) -> String {
@@ -146,6 +147,7 @@ impl Value for ClaimKind {
             ClaimKind::Election => "election".into(),
             ClaimKind::Semaphore(permits) => format!("semaphore:{permits}"),
             ClaimKind::Lease => "lease".into(),
+            ClaimKind::Contender => "contender".into(),
         }
     }
 }
@@ -203,6 +205,7 @@ record! { Cluster {
     "lease" => lease;
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;
+    "quota_bytes" => quota_bytes;
     "spares" => spares;
     "restored" => restored;
     "upgrades" => upgrades;
@@ -286,4 +289,6 @@ record! { Workload {
     "lease" => lease;
     "tokens" => tokens;
     "bank_clients" => bank_clients;
+    "random_clients" => random_clients;
+    "alarms" => alarms;
 } }

@@ -126,6 +126,8 @@ pub struct Cluster {
     /// The idle time, in log time, after which a session expires.
     pub session_ttl: Span,
     pub history_bytes: u64,
+    /// The quota of the store at every member.
+    pub quota_bytes: u64,
     /// Whether the cluster is restored from a backup.
     pub restored: bool,
     /// Whether the run includes a rolling upgrade: at each start a member runs the newest version or an older one that
@@ -158,6 +160,7 @@ impl Default for Cluster {
             lease: None,
             session_ttl: Span::secs(60),
             history_bytes: DEFAULT_HISTORY_BYTES,
+            quota_bytes: u64::MAX,
             spares: 0,
             restored: false,
             upgrades: false,
@@ -302,6 +305,13 @@ pub enum Liveness {
         /// The time limit for the repair, and separately for the operations.
         within: Span,
     },
+}
+
+impl Scenario {
+    /// Whether an alarm or the quota may refuse every put for ever.
+    pub(crate) fn may_refuse_puts(&self) -> bool {
+        self.workload.alarms || self.cluster.quota_bytes < u64::MAX
+    }
 }
 
 impl Default for Scenario {

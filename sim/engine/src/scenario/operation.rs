@@ -5,7 +5,10 @@ use super::{
     parse::{Words, unknown_word},
     words::word_of,
 };
-use crate::choice::{Chooser, Stream};
+use crate::{
+    choice::{Chooser, Stream},
+    store_model::random_key,
+};
 use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{Span, message::ReadMode};
@@ -179,9 +182,13 @@ pub struct Workload {
     pub tokens: bool,
     /// The number of clients that transfer money between accounts.
     pub bank_clients: u8,
+    /// The number of clients that send random requests with every operation of the store.
+    pub random_clients: u8,
+    /// Whether random requests raise and clear alarms.
+    pub alarms: bool,
 }
 
-/// What lockers claim: `lock`, `election`, `semaphore:PERMITS` or `lease`.
+/// What lockers claim: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClaimKind {
     Lock,
@@ -190,6 +197,8 @@ pub enum ClaimKind {
     Semaphore(u8),
     /// Only a lease, which excludes nobody.
     Lease,
+    /// A lock that is taken as etcd's `Lock` takes it, with a lease that is kept alive separately.
+    Contender,
 }
 
 impl ClaimKind {
@@ -221,16 +230,13 @@ impl Default for Workload {
             lease: Span::ZERO,
             tokens: true,
             bank_clients: 0,
+            random_clients: 0,
+            alarms: false,
         }
     }
 }
 
 impl Workload {
-    /// Whether the store must keep every change, because the checks of lockers and bank clients read them all.
-    pub fn needs_whole_history(&self) -> bool {
-        self.lockers > 0 || self.bank_clients > 0
-    }
-
     /// The number of operations that belong to `client`.
     pub fn operation_count(&self, client: u8, clients: u8) -> u32 {
         let (clients, client) = (u32::from(clients), u32::from(client));
@@ -269,7 +275,11 @@ impl Workload {
     pub fn watch(&self, choose: Chooser, client: u8, number: u8) -> Bytes {
         let draw =
             |high, what| choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), what, 0, 0]);
-        let name = |what| format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes();
+        let has_random_keys = self.random_clients > 0 && draw(2, 6) > 0;
+        let name = |what| match has_random_keys {
+            true => random_key(draw(u32::MAX.into(), what)).to_vec(),
+            false => format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes(),
+        };
         let (first, end) = (name(0), name(1));
         let keys = match draw(3, 2) {
             0 => Keys::ALL,
@@ -278,7 +288,7 @@ impl Workload {
             _ => Keys::One(&first),
         };
         let (previous, no_puts, no_deletes) = (draw(1, 3) == 0, draw(9, 4) == 0, draw(9, 5) == 0);
-        Watch { keys, previous, no_puts, no_deletes, stale: false }.to_bytes()
+        Watch { keys, previous, no_puts, no_deletes, stale: has_random_keys && draw(4, 7) == 0 }.to_bytes()
     }
 
     /// The pause of a client before its `number`-th generated operation.

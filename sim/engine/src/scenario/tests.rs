@@ -36,6 +36,7 @@ at 20ms resume n2
 at 20ms pause c0 for=20ms
 at 20ms disconnect c1
 at 20ms crash c2
+at 20ms close c1
 at 20ms cut n0>c1
 at 20ms cut n0>n1 for=1ms
 at 20ms cut n0>n1 n1>n0 n2>c0 for=1ms times=3 gap=2ms
@@ -149,11 +150,11 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused(
         "cluster application=none",
         "line 2: unknown key \"application\"; there are nodes, quorum, window, index_exclusivity, \
-         implicit_commit, clients, known_members, lease, session_ttl, history_bytes, spares, restored, upgrades, \
-         client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, max_batch_bytes, \
-         batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, queue_max, reads_max, \
-         snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, segment_bytes, segment_records, \
-         seal, seal_idle",
+         implicit_commit, clients, known_members, lease, session_ttl, history_bytes, quota_bytes, spares, restored, \
+         upgrades, client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
+         max_batch_bytes, batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, \
+         queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
+         segment_bytes, segment_records, seal, seal_idle",
     );
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     refused("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
@@ -238,11 +239,7 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("cluster window=0", "line 2: window 0 is not within 1 to 4096");
     refused("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
-    refused(
-        "cluster history_bytes=200\nworkload ops=9 bank_clients=1",
-        "line 3: lockers and bank clients need the whole history: \
-         set history_bytes to at least 268435456, or leave it out",
-    );
+    refused("workload ops=9 lockers=1 alarms=on", "line 2: an alarm would make the lockers fail");
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
     refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");

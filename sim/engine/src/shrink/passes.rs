@@ -293,10 +293,6 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
-        if scenario.cluster.history_bytes < Cluster::default().history_bytes {
-            // Lockers and bank clients need the whole history.
-            (scenario.workload.lockers, scenario.workload.bank_clients) = (0, 0);
-        }
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));
         }

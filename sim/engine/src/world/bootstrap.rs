@@ -3,7 +3,7 @@
 use super::World;
 use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
-    Configuration, DiskAction, DiskNonce, Input, NodeId, Revision,
+    Configuration, DiskAction, DiskNonce, Input, NodeId,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{Machine, Service},
@@ -51,10 +51,8 @@ impl World {
     /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member
     /// executes the entry that starts a restored cluster.
     pub(super) fn observe_start(&mut self, origin: Origin) {
-        if let Origin::Started { index, first } = origin
-            && self.ghost().record_restored_start(index, first)
-        {
-            self.change_log.begin(Revision(first));
+        if let Origin::Started { index, first } = origin {
+            self.ghost().record_restored_start(index, first);
         }
     }
 

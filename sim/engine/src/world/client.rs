@@ -1,10 +1,10 @@
 //! A simulated client: the real client state machine, its connections and its pending operations.
 
 use super::{
-    bank::BankClient,
     claims::Recipes,
     event_queue::Handle,
     scheduled::{IncarnationNumber, Scheduled},
+    store_clients::StoreClient,
     watches::SimWatch,
 };
 use crate::scenario::{Operation, Verb};
@@ -29,6 +29,8 @@ pub struct SimClient {
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.
     pub paused: bool,
+    /// Set while the process is closing.
+    pub close_deadline: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
     pub held: Vec<Scheduled>,
     /// The member at each endpoint.
@@ -50,7 +52,7 @@ pub struct SimClient {
     /// The number of watches begun, over all incarnations.
     pub watches_begun: u64,
     pub recipes: Recipes,
-    pub bank_client: BankClient,
+    pub store_client: StoreClient,
 }
 
 /// The state of a client's connection to one endpoint.

@@ -7,7 +7,6 @@
 
 use super::{
     Phase, World,
-    bank::BankClient,
     claims::Recipes,
     client::{
         EndpointState, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs,
@@ -18,6 +17,7 @@ use super::{
     process::DEFERRED_MAX,
     resources::request_bytes,
     scheduled::{IncarnationNumber, Scheduled},
+    store_clients::StoreClient,
     subject::subject_history_outcome,
     trace_event::{Loss, MessageId, TraceEvent},
 };
@@ -58,6 +58,7 @@ impl World {
                 machine,
                 incarnation: 1,
                 paused: false,
+                close_deadline: None,
                 held: Vec::new(),
                 endpoints: vec![EndpointState::default(); members.len()],
                 members,
@@ -69,11 +70,11 @@ impl World {
                 watches: BTreeMap::new(),
                 watches_begun: 0,
                 recipes: Recipes::default(),
-                bank_client: BankClient::default(),
+                store_client: StoreClient::default(),
             });
             self.begin_watches(client_id);
             self.begin_claims(client_id);
-            self.begin_transfers(client_id);
+            self.schedule_store_request(client_id);
             for _ in 0..self.scenario.workload.in_flight {
                 self.schedule_next_operation(client_id);
             }
@@ -124,6 +125,7 @@ impl World {
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.link_ends(connection);
                 self.network.arrived(node, client);
+                self.announce_response(client - self.scenario.cluster.nodes, connection);
                 self.deliver_to_client(client - self.scenario.cluster.nodes, item);
             }
             Scheduled::ConnectionBroken { connection } => {
@@ -136,13 +138,13 @@ impl World {
             Scheduled::BeginOperation { client, .. } => self.deliver_to_client(client, item),
             Scheduled::Watch { client: (client_id, incarnation), .. }
             | Scheduled::Claim { client: (client_id, incarnation), .. }
-            | Scheduled::BankTransfer { client: (client_id, incarnation) }
+            | Scheduled::StoreRequest { client: (client_id, incarnation) }
                 if self.clients[usize::from(client_id)].incarnation == incarnation =>
             {
                 self.deliver_to_client(client_id, item);
             }
             // The client's process has ended.
-            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::BankTransfer { .. } => {}
+            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::StoreRequest { .. } => {}
             other => unreachable!("{other:?} concerns no client"),
         }
     }
@@ -288,6 +290,8 @@ impl World {
         let input = match item {
             Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
+            // The next process begins its own recipes.
+            Scheduled::Claim { .. } if client.close_deadline.is_some() => return,
             Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(client_id, *step);
                 return inputs.into_iter().for_each(|input| self.step_client(client_id, input));
@@ -296,7 +300,7 @@ impl World {
                 Some(input) => input,
                 None => return,
             },
-            Scheduled::BankTransfer { .. } => match self.next_bank_request(client_id) {
+            Scheduled::StoreRequest { .. } => match self.next_store_request(client_id) {
                 Some(input) => input,
                 None => return,
             },
@@ -352,22 +356,25 @@ impl World {
     }
 
     /// Runs one step of a client and performs its outputs.
-    fn step_client(&mut self, client_id: u8, input: ClientInput) {
+    pub(super) fn step_client(&mut self, client_id: u8, input: ClientInput) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.client_outputs);
         self.waiters.on_client_input(client_id, &input, now);
+        self.outcome.marks.record_variant(&input);
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
         self.fold_digest(outputs.len() as u64);
+        let is_closed = outputs.contains(&ClientOutput::Closed);
         for output in outputs.drain(..) {
             self.waiters.on_client_output(client_id, &output, now);
             self.perform_for_client(client_id, output);
         }
         self.client_outputs = outputs;
+        self.continue_close(client_id, is_closed);
         self.schedule_client_timer(client_id);
     }
 
     fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
-        if self.end_transfer(client_id, &output) || self.pass_to_claim(client_id, &output) {
+        if self.end_store_request(client_id, &output) || self.pass_to_claim(client_id, &output) {
             return;
         }
         let client = &mut self.clients[usize::from(client_id)];
@@ -616,6 +623,7 @@ impl World {
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
         client.watches.clear();
+        client.close_deadline = None;
         self.end_claims(client_id);
         self.waiters.disturb(client_id, self.queue.now());
         let client = &mut self.clients[usize::from(client_id)];
@@ -634,7 +642,7 @@ impl World {
         }
         self.begin_watches(client_id);
         self.begin_claims(client_id);
-        self.begin_transfers(client_id);
+        self.schedule_store_request(client_id);
         let now = self.now();
         for item in held_begins {
             self.queue.put(now, Class::Ready, item);

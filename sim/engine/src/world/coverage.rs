@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    fn applied(&self, id: NodeId) -> Index {
+    pub(super) fn applied(&self, id: NodeId) -> Index {
         self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied())
     }
 

@@ -83,7 +83,7 @@ impl World {
             | Scheduled::BeginOperation { .. }
             | Scheduled::Watch { .. }
             | Scheduled::Claim { .. }
-            | Scheduled::BankTransfer { .. } => self.process_client_item(item),
+            | Scheduled::StoreRequest { .. } => self.process_client_item(item),
             Scheduled::FinalOperation { client } => self.begin_final_operation(client),
         }
     }
@@ -210,6 +210,7 @@ impl World {
     pub(super) fn step_node(&mut self, id: NodeId, input: Input, input_event: Option<ProtocolEvent>) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
+        let step_start = self.begin_model_step(id, &input);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
         let process = &mut self.processes[usize::from(id.0)];
         let Some(node) = &mut process.node else { return self.outputs = outputs };
@@ -222,9 +223,7 @@ impl World {
         let origin = node.origin();
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
-        if !origin.is_waiting() {
-            self.record_changes(id);
-        }
+        self.end_model_step(id, step_start, &outputs);
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();
         for output in outputs.drain(..) {

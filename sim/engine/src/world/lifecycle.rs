@@ -16,6 +16,7 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, journal::Recovered};
+use iosdb_store::{Limits, Store};
 use std::mem;
 
 impl World {
@@ -215,7 +216,9 @@ impl World {
     /// operator installs that version. Also returns the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let is_older = self.scenario.cluster.upgrades && !self.is_healed(id);
-        let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
+        let limits = Limits { quota_bytes: self.scenario.cluster.quota_bytes, ..Limits::default() };
+        let store = || AnyService::Store(Store::new(limits));
+        let service = self.subject.as_ref().map_or_else(store, |subject| subject.service.clone());
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = is_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);

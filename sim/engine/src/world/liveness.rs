@@ -166,7 +166,8 @@ impl World {
             return self.submit_request(&subject, client_id, Origin::Liveness);
         }
         let key = format!("fresh{client_id}").into_bytes();
-        let verb = if self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS {
+        let is_first = self.clients[usize::from(client_id)].final_operations_left == FINAL_OPERATIONS;
+        let verb = if is_first && !self.scenario.may_refuse_puts() {
             let value = format!("fresh{}", self.clients[usize::from(client_id)].operations_begun).into_bytes();
             Verb::Put(key, value)
         } else {

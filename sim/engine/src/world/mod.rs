@@ -22,6 +22,7 @@
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
+//! | `store_clients`, `model_check` | clients with any request of the store, and the comparison with its model |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -66,6 +67,7 @@ mod liveness;
 mod lying_disk;
 mod message_budget;
 pub mod meter;
+mod model_check;
 pub mod network;
 mod notes;
 mod overload;
@@ -75,7 +77,7 @@ mod rebuilding;
 mod resources;
 mod silence;
 mod subject;
-mod bank;
+mod store_clients;
 mod trace;
 pub mod trace_event;
 mod waiters;
@@ -88,11 +90,11 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
+    store_model::{StoreModel, WorkLimits},
     subject::{AnyService, ServiceUnderTest},
 };
 use availability::Availability;
 use backups::BackupCopy;
-use bank::Ledger;
 use calm::Calm;
 use claims::ClaimLog;
 use client::{OperationRecord, SimClient, SimConnection};
@@ -105,6 +107,7 @@ use iosdb_core::{
 };
 use message_budget::Progress;
 use meter::Meter;
+use model_check::ModelCheck;
 use network::Network;
 use overload::Overload;
 use plan::{Plan, ProtocolEvent, Recording};
@@ -162,10 +165,9 @@ pub struct World {
     ghost: Option<Ghost>,
     history: History,
     records: Vec<OperationRecord>,
-    /// The changes that watches must report.
     change_log: ChangeLog,
     claim_log: ClaimLog,
-    ledger: Ledger,
+    model_check: ModelCheck,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
     /// A recovery from unsealed disks, which were read in the middle of the run.
@@ -279,7 +281,7 @@ impl World {
         if self.subject.is_some() {
             // Only the store can be watched, and only the store has a lock.
             let workload = &mut self.scenario.workload;
-            (workload.watches, workload.lockers, workload.bank_clients) = (0, 0, 0);
+            (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
@@ -300,7 +302,7 @@ impl World {
         self.records.clear();
         self.change_log = ChangeLog::default();
         self.claim_log = ClaimLog::default();
-        self.ledger = Ledger::default();
+        self.model_check = ModelCheck::new(StoreModel::new(WorkLimits::DEFAULT, scenario.cluster.quota_bytes));
         self.backup = BackupCopy::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();

@@ -136,8 +136,8 @@ pub enum Scheduled {
         client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
-    /// A bank client sends its next request.
-    BankTransfer {
+    /// A bank client, or a client with random requests, sends its next request.
+    StoreRequest {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
     },
@@ -200,7 +200,7 @@ impl Scheduled {
             Scheduled::BeginOperation { client, number } => (14, u64::from(*client), u64::from(*number)),
             Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
-            Scheduled::BankTransfer { client } => (23, u64::from(client.0), u64::from(client.1)),
+            Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),

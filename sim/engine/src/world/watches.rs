@@ -1,69 +1,41 @@
 //! Clients that watch keys, and the check of every answer they get.
 //!
-//! The simulator records each change of the store when the first member has executed it. An answer that covers a range
-//! of revisions must hold exactly those recorded changes in the range that match the watch. This one comparison covers
-//! all guarantees: order, no repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
-//! The changes themselves must be consistent: each replaces the entry that the previous change of its key wrote.
+//! The [model](crate::store_model) knows every change of the store. An answer that covers a range of revisions must
+//! hold exactly those changes in the range that match the watch. This one comparison covers all guarantees: order, no
+//! repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
 
 use super::{
-    World, bank::is_bank_key, claims::is_claim_key, client::SimClient, event_queue::Class, scheduled::Scheduled,
+    World, claims::is_claim_key, client::SimClient, event_queue::Class, scheduled::Scheduled,
+    store_clients::is_bank_key,
 };
-use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
+use crate::{
+    choice::Stream,
+    oracle::Oracle,
+    outcome::Counter,
+    store_model::{Change, is_random_key},
+};
 use bytes::Bytes;
 use iosdb_checker::history::{self, LeftOut};
 use iosdb_core::{
-    NodeId, Revision, Span,
+    Revision, Span,
     client::{ClientInput, WatchEnd, WatchId},
     message::Refusal,
-    service::Service,
 };
-use iosdb_store::{Event, Keys, List, Metadata, Pair, Watch};
+use iosdb_store::{List, Watch};
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
 pub(super) const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
-/// The changes of the store, as reported by the first member that executed them.
+/// How far the changes of the model have been passed on to the checks of claims and of the clients' history.
 #[derive(Debug)]
 pub struct ChangeLog {
-    changes: Vec<Change>,
     /// The first revision that is not recorded.
     next: Revision,
-    /// Ranges of revisions that were compacted before they could be recorded. Each range includes its start and
-    /// excludes its end.
-    gaps: Vec<(Revision, Revision)>,
-    /// The keys that exist after the recorded changes; `None` after a gap, when they are unknown.
-    entries: Option<BTreeMap<Vec<u8>, Entry>>,
-    /// The changes of claims and transfers, which are not in the clients' history.
+    /// The revision of the last recorded change.
+    latest: Revision,
+    /// The revisions that are not in the clients' history.
     left_out: LeftOut,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Change {
-    revision: Revision,
-    deleted: bool,
-    after: Entry,
-    before: Option<Entry>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Entry {
-    key: Vec<u8>,
-    value: Vec<u8>,
-    metadata: Metadata,
-}
-
-impl Entry {
-    fn of(pair: Pair<'_>) -> Self {
-        Self { key: pair.key.to_vec(), value: pair.value.to_vec(), metadata: pair.metadata }
-    }
-}
-
-impl Change {
-    fn of(event: Event<'_>) -> Self {
-        let (after, before) = (Entry::of(event.pair), event.previous.map(Entry::of));
-        Self { revision: event.revision, deleted: event.deleted, after, before }
-    }
 }
 
 /// A watch of a client.
@@ -84,115 +56,65 @@ pub enum WatchStep {
 
 impl Default for ChangeLog {
     fn default() -> Self {
-        Self {
-            changes: Vec::new(),
-            next: Revision(0),
-            gaps: Vec::new(),
-            entries: Some(BTreeMap::new()),
-            left_out: LeftOut::default(),
-        }
+        Self { next: Revision(2), latest: Revision(0), left_out: LeftOut::default() }
     }
 }
 
 impl ChangeLog {
-    /// Records that a restored cluster starts with an empty store at `revision`.
+    /// Records that a restored cluster starts at `revision`.
     pub fn begin(&mut self, revision: Revision) {
-        self.gaps.push((self.next, revision));
-        self.next = revision;
+        self.next = revision.next();
     }
 
-    /// Records a change. Returns false if it contradicts the changes before it.
-    fn record(&mut self, change: Change) -> bool {
-        let is_consistent = self.entries.as_mut().is_none_or(|entries| {
-            let key = change.after.key.clone();
-            let before = if change.deleted { entries.remove(&key) } else { entries.insert(key, change.after.clone()) };
-            let version = before.as_ref().map_or(0, |before| before.metadata.version) + 1;
-            change.before == before && (change.deleted || change.after.metadata.version == version)
-        });
-        if is_claim_key(&change.after.key) || is_bank_key(&change.after.key) {
-            self.left_out.add(history::store::change_count(change.revision), change.before.is_some(), !change.deleted);
-        }
-        self.changes.push(change);
-        is_consistent
-    }
-
-    /// The recorded changes in `from..next` that match a watch.
-    fn matching(&self, watch: Watch<'_>, from: Revision, next: Revision) -> impl Iterator<Item = &Change> {
-        let first = self.changes.partition_point(|change| change.revision < from);
-        let changes = self.changes[first..].iter().take_while(move |change| change.revision < next);
-        changes.filter(move |change| {
-            let wants_kind = if change.deleted { !watch.no_deletes } else { !watch.no_puts };
-            wants_kind && watch.keys.contains(&change.after.key)
-        })
-    }
-
-    /// Removes the effects of claims and transfers from an outcome, because the history does not contain them.
+    /// Removes the effects of other workloads from an outcome, because the history does not contain them.
     pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
         self.left_out.remove_from(&mut outcome);
         outcome
     }
 
-    /// The last recorded revision.
+    /// The revision of the last recorded change.
     pub fn latest(&self) -> Revision {
-        self.changes.last().map_or(Revision(0), |change| change.revision)
-    }
-
-    /// Whether `pairs` are exactly the entries that had this prefix at revision `at`.
-    pub fn matches_at<'a>(&self, at: Revision, prefix: &[u8], pairs: impl Iterator<Item = Pair<'a>>) -> bool {
-        let mut entries = BTreeMap::new();
-        let changes = self.changes.iter().take_while(|change| change.revision <= at);
-        for change in changes.filter(|change| change.after.key.starts_with(prefix)) {
-            if change.deleted {
-                entries.remove(&change.after.key);
-            } else {
-                entries.insert(&change.after.key, &change.after);
-            }
-        }
-        pairs.map(Entry::of).eq(entries.into_values().cloned())
-    }
-
-    fn is_known(&self, revision: Revision) -> bool {
-        !self.gaps.iter().any(|(first, end)| (*first..*end).contains(&revision))
+        self.latest
     }
 }
 
 impl World {
-    /// Records the changes that a member has executed, if it is the first member to execute them.
-    #[inline]
-    pub(super) fn record_changes(&mut self, id: NodeId) {
-        let workload = &self.scenario.workload;
-        if workload.watches > 0 || workload.lockers > 0 || workload.bank_clients > 0 {
-            while let Some(events) = self.new_changes(id) {
-                self.record_events(id, &events);
+    /// Records the changes of the model since the last call.
+    pub(super) fn record_changes(&mut self) {
+        while self.change_log.next <= self.model_check.model.state().revision {
+            let revision = self.change_log.next;
+            self.change_log.next = revision.next();
+            let number = history::store::change_count(revision);
+            let changes = self.model_check.model.changes_in(revision, revision.next()).to_vec();
+            if changes.is_empty() {
+                // A request has raised the revision past this one.
+                self.change_log.left_out.add(number, false, false);
+            }
+            // One request may change a key several times, and only its last change decides whether the key exists.
+            let mut exists = BTreeMap::new();
+            for change in &changes {
+                self.change_log.latest = revision;
+                self.check_claim_change(&change.event());
+                let key = &change.after.key;
+                if is_claim_key(key) || is_bank_key(key) || is_random_key(key) {
+                    let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
+                    self.change_log.left_out.add(number, existed, !change.deleted);
+                }
             }
         }
     }
 
-    /// The next changes that a member has executed and that are not recorded yet.
-    fn new_changes(&mut self, id: NodeId) -> Option<Vec<u8>> {
-        let store = self.processes[usize::from(id.0)].node.as_ref()?.service().store()?;
-        if store.revision() < self.change_log.next {
-            return None;
-        }
-        if store.oldest() > self.change_log.next {
-            self.change_log.gaps.push((self.change_log.next, store.oldest()));
-            (self.change_log.next, self.change_log.entries) = (store.oldest(), None);
-        }
-        let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
-        let mut events = Vec::new();
-        self.change_log.next = store.events(&watch, self.change_log.next.into(), usize::MAX, &mut events).revision;
-        Some(events)
-    }
-
-    fn record_events(&mut self, id: NodeId, events: &[u8]) {
-        for event in List::<Event<'_>>::new(events).items() {
-            self.check_claim_change(&event);
-            if !self.change_log.record(Change::of(event)) {
-                let text = format!("{id} reports {event:?}, which does not follow from the changes before");
-                return self.report_violation(Oracle::Watch, text);
-            }
-        }
-        self.check_ledger(id, events);
+    /// The changes in `from..next` that match a watch.
+    pub(super) fn matching_changes(
+        &self,
+        watch: Watch<'_>,
+        from: Revision,
+        next: Revision,
+    ) -> impl Iterator<Item = &Change> {
+        self.model_check.model.changes_in(from, next).iter().filter(move |change| {
+            let wants_kind = if change.deleted { !watch.no_deletes } else { !watch.no_puts };
+            wants_kind && watch.keys.contains(&change.after.key)
+        })
     }
 
     /// Schedules the watches of a new client process.
@@ -242,19 +164,18 @@ impl World {
             return self.report_violation(Oracle::Watch, text);
         };
         let from = std::mem::replace(reached, next);
-        let filter = Watch::from_bytes(request).expect("the client has sent a valid watch");
+        let request = request.clone();
+        let filter = Watch::from_bytes(&request).expect("the client has sent a valid watch");
         let got: Vec<Change> = List::new(payload).items().map(Change::of).collect();
-        let mut expected: Vec<Change> = self.change_log.matching(filter, from, next).cloned().collect();
+        let mut expected: Vec<Change> = self.matching_changes(filter, from, next).cloned().collect();
         expected.iter_mut().filter(|_| !filter.previous).for_each(|change| change.before = None);
-        let in_order = got.is_sorted_by_key(|change| change.revision);
-        let mut known = got.clone();
-        known.retain(|change| self.change_log.is_known(change.revision));
-        expected.retain(|change| self.change_log.is_known(change.revision));
-        let in_range = got.iter().all(|change| (from..next).contains(&change.revision));
-        if known != expected || !in_order || !in_range || next < from {
+        if got != expected || next < from {
             let text =
                 format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; expected {expected:?}");
             return self.report_violation(Oracle::Watch, text);
+        }
+        if !got.is_empty() {
+            self.outcome.marks.record_watch(filter);
         }
         self.outcome.counters.add(Counter::WatchEvents, got.len() as u64);
         let rng_key = [u64::from(client_id), watch.0, next.0];
@@ -274,8 +195,10 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
         let Some(SimWatch { next, .. }) = client.watches.remove(&watch) else { return };
+        // A restored state cannot be watched below its first revision, even before the cluster has started.
+        let compacted = self.model_check.model.state().oldest.max(Revision(1));
         match why {
-            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= self.change_log.next => {
+            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= compacted => {
                 self.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.now() + CONSUME_DELAY_MAX;
@@ -298,7 +221,8 @@ impl World {
     pub(super) fn lagging_watches(&self, client: &SimClient) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            self.change_log.matching(filter, watch.next, self.change_log.next).next().is_some()
+            // A stale watch may stay at a member that is cut off for ever.
+            !filter.stale && self.matching_changes(filter, watch.next, self.change_log.next).next().is_some()
         };
         client.watches.iter().filter(move |(_, watch)| is_lagging(watch)).map(|(id, watch)| (*id, watch.next))
     }
@@ -308,8 +232,8 @@ impl World {
 mod tests {
     use super::*;
     use crate::scenario::Scenario;
-    use iosdb_core::LeaseId;
-    use iosdb_store::encode_list;
+    use iosdb_core::{Index, LeaseId};
+    use iosdb_store::{Event, Keys, Metadata, Operation, Pair, encode_list};
 
     const fn put<'a>(revision: u64, key: &'a [u8]) -> Event<'a> {
         let metadata =
@@ -325,13 +249,15 @@ mod tests {
     /// The changes of the store. The two changes at revision 3 come from one request.
     const EVENTS: [Event<'_>; 4] = [put(2, b"a"), put(3, b"b"), put(3, b"c"), put(4, b"d")];
 
-    /// A world in which `EVENTS` were recorded, and in which the first client has a watch that starts at revision 2.
+    /// A world in which `EVENTS` happened and revision 2 is compacted. Its first client has a watch from revision 2.
     fn watched() -> (World, WatchId) {
         let mut world = World::default();
         world.reset(&Scenario { seed: 7, ..Scenario::default() });
         world.begin();
-        world.record_events(NodeId(0), &encode_list(&EVENTS));
-        world.change_log.next = Revision(5);
+        let [a, b, c, d] = EVENTS.map(|event| Operation::put(event.pair.key, event.pair.value));
+        for request in [&[a][..], &[b, c], &[d], &[Operation::Compact { revision: Revision(3) }]] {
+            world.model_check.model.write(Index(1), 0, &encode_list(request));
+        }
         let (watch, request) = (WatchId(100), Watch::new(Keys::ALL).to_bytes());
         world.clients[0].watches.insert(watch, SimWatch { request, next: Revision(2) });
         assert_eq!(world.outcome.violation, None);
@@ -369,16 +295,8 @@ mod tests {
     }
 
     #[test]
-    fn detects_inconsistent_change() {
-        let (mut world, _) = watched();
-        // The key exists, so its next version is 2, and there is a previous entry.
-        world.record_events(NodeId(0), &encode_list(&[put(5, b"a")]));
-        assert_eq!(world.outcome.violation.map(|violation| violation.oracle), Some(Oracle::Watch));
-    }
-
-    #[test]
     fn a_watch_is_refused_only_for_compacted_events() {
-        for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch))] {
+        for (oldest, expected) in [(3, None), (2, Some(Oracle::Watch)), (4, Some(Oracle::Watch))] {
             let (mut world, watch) = watched();
             world.watch_ended(0, watch, &WatchEnd::Refused(Refusal::Compacted { oldest: Revision(oldest) }));
             assert_eq!(world.outcome.violation.map(|violation| violation.oracle), expected);

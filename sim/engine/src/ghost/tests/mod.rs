@@ -240,11 +240,9 @@ fn correct_run_passes_and_exercises_every_oracle() {
     for (oracle, count) in test.ghost.checks().iter() {
         let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
         let outside_ghost = world_oracles.contains(&oracle)
+            || oracle == Oracle::Wakeup
             || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
-            || matches!(
-                oracle,
-                Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Transaction
-            );
+            || matches!(oracle, Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Model);
         assert!(count > 0 || outside_ghost, "{oracle} never checked anything");
     }
 }

@@ -140,6 +140,9 @@ faults! {
     /// A client's process dies, and its pending operations end with an unknown outcome. A new process with a new
     /// session replaces it.
     "crash cX" CrashClient { client: ClientId }
+    /// A client's process ends in an orderly way: it completes its operations and closes its session. Then a new
+    /// process replaces it.
+    "close" CloseClient { client: ClientId }
 
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,

@@ -194,7 +194,7 @@ impl World {
 /// The name of the claimed object, for messages.
 fn claim_noun(kind: ClaimKind) -> &'static str {
     match kind {
-        ClaimKind::Lock => "the lock",
+        ClaimKind::Lock | ClaimKind::Contender => "the lock",
         ClaimKind::Election => "the leadership",
         ClaimKind::Semaphore(_) => "a permit",
         ClaimKind::Lease => "a lease",

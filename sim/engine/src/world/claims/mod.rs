@@ -6,6 +6,7 @@
 //! liveness violation.
 
 mod checks;
+mod contender;
 #[cfg(test)]
 mod tests;
 mod waits;
@@ -21,6 +22,7 @@ use crate::{
     scenario::ClaimKind,
 };
 use bytes::Bytes;
+use contender::LeasedContender;
 use iosdb_core::{
     NodeId, Span, Time,
     client::{
@@ -32,6 +34,7 @@ use iosdb_store::{
     List, Operation, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
+use std::fmt::Debug;
 use waits::RequestLog;
 
 /// The name of the lock, election or semaphore.
@@ -67,13 +70,17 @@ pub struct Recipes {
     claim: Option<SimClaim>,
     /// The number of claims begun, over all incarnations.
     claims_begun: u64,
-    observer: Option<RunningRecipe<Observer>>,
+    observer: Option<RunningRecipe>,
 }
+
+trait DebugRecipe: Recipe + Debug {}
+
+impl<R: Recipe + Debug> DebugRecipe for R {}
 
 /// A recipe with its clock and its timer.
 #[derive(Debug)]
-struct RunningRecipe<R> {
-    recipe: R,
+struct RunningRecipe {
+    recipe: Box<dyn DebugRecipe>,
     clock: Clock,
     /// The deadline of the most recently set timer.
     timer: Option<Time>,
@@ -82,7 +89,7 @@ struct RunningRecipe<R> {
 
 #[derive(Debug)]
 struct SimClaim {
-    running: RunningRecipe<Claim>,
+    running: RunningRecipe,
     /// The first number of the claim's id range.
     id: u64,
     ttl: Span,
@@ -110,9 +117,14 @@ pub enum ClaimStep {
     LateWrite(Bytes),
 }
 
-impl<R: Recipe> RunningRecipe<R> {
-    fn new(recipe: R, skew: i64) -> Self {
-        Self { recipe, clock: Clock::new(Time::ZERO, Time::ZERO, skew), timer: None, requests: RequestLog::default() }
+impl RunningRecipe {
+    fn new(recipe: impl DebugRecipe + 'static, skew: i64) -> Self {
+        Self {
+            recipe: Box::new(recipe),
+            clock: Clock::new(Time::ZERO, Time::ZERO, skew),
+            timer: None,
+            requests: RequestLog::default(),
+        }
     }
 
     /// Returns the outputs, and the simulated time for a new timer.
@@ -162,9 +174,10 @@ impl World {
         matches!(self.phase, Phase::Liveness(_)) && !self.calm.is_running()
     }
 
-    /// Drops the claim of a client whose process has died.
+    /// Drops the recipes of a client whose process ends.
     pub(super) fn end_claims(&mut self, client_id: u8) {
         self.recipes(client_id).claim = None;
+        self.recipes(client_id).observer = None;
         self.stop_holding(client_id);
     }
 
@@ -223,6 +236,7 @@ impl World {
             }
             ClaimStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
+        self.outcome.marks.record_variant(&input);
         let is_answer = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
         let now = self.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
@@ -276,13 +290,17 @@ impl World {
             ClaimKind::Lock => Some(Target::lock(CLAIM_NAME)),
             ClaimKind::Election => Some(Target::election(CLAIM_NAME, "0")),
             ClaimKind::Semaphore(permits) => Some(Target::semaphore(CLAIM_NAME, permits.into())),
-            ClaimKind::Lease => None,
+            ClaimKind::Lease | ClaimKind::Contender => None,
         };
         let is_fast = choose.chance(250_000, Stream::Claim, &[rng_key[0]]);
         let skew = i64::from(workload.claim_faults) * if is_fast { CLIENT_SKEW_PPM } else { -CLIENT_SKEW_PPM };
         let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
         let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
-        let (running, id) = (RunningRecipe::new(recipe, skew), OBSERVER_ID + claims_begun * ID_RANGE_SIZE);
+        let running = match workload.claim {
+            ClaimKind::Contender => RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline), skew),
+            _ => RunningRecipe::new(recipe, skew),
+        };
+        let id = OBSERVER_ID + claims_begun * ID_RANGE_SIZE;
         self.recipes(client_id).claim =
             Some(SimClaim { running, id, ttl, hold_time, fence: None, ended_at: None, failures: 0 });
         id
@@ -333,6 +351,7 @@ impl World {
 
     fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
         let (now, is_ending) = (self.now(), self.are_claims_ending());
+        self.outcome.marks.record_variant(&report);
         sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
@@ -375,10 +394,11 @@ impl World {
     /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
     fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
-        let (kind, should_compact) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
+        let (kind, should_compact) = (workload.claim, workload.claim_faults);
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(client_id, holding) {
+            self.outcome.marks.record_variant(&kind);
             let is_ending = self.are_claims_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim is held");
             let hold_time = if is_ending { Span::ZERO } else { claim.hold_time };

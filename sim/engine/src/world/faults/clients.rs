@@ -1,14 +1,16 @@
-//! Client faults: pauses, disconnects and crashes.
+//! Client faults: pauses, disconnects, crashes and orderly ends.
 
 use super::{Fault, Occurrence};
 use crate::{
+    oracle::Oracle,
     outcome::Counter,
     scenario::{
         ClientId, Endpoint,
-        faults::{CrashClient, Disconnect, PauseClient},
+        faults::{CloseClient, CrashClient, Disconnect, PauseClient},
     },
     world::{World, trace_event::TraceEvent},
 };
+use iosdb_core::client::ClientInput;
 
 impl Fault for PauseClient {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
@@ -49,5 +51,37 @@ impl Fault for CrashClient {
         }
         world.crash_client(client);
         true
+    }
+}
+
+impl Fault for CloseClient {
+    fn begin(&self, world: &mut World, _: Occurrence) -> bool {
+        let ClientId(client_id) = self.client;
+        let deadline = world.now() + world.scenario.cluster.client_retry;
+        let client = &mut world.clients[usize::from(client_id)];
+        if client.paused || client.close_deadline.is_some() {
+            return false;
+        }
+        client.close_deadline = Some(deadline);
+        world.outcome.counters.count(Counter::ClientCloses);
+        world.end_claims(client_id);
+        world.waiters.disturb(client_id, deadline);
+        world.step_client(client_id, ClientInput::Close { deadline });
+        true
+    }
+}
+
+impl World {
+    /// Checks the last step of a client that is closing, and replaces its process once it is closed. The client may
+    /// learn of its deadline late, but it must be closed after any step from then on.
+    pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
+        let client = &self.clients[usize::from(client_id)];
+        if is_closed && client.pending.is_empty() && client.watches.is_empty() {
+            self.crash_client(client_id);
+        } else if is_closed {
+            self.report_violation(Oracle::Liveness, format!("c{client_id} is closed before its requests have ended"));
+        } else if client.close_deadline.is_some_and(|deadline| deadline <= self.now()) {
+            self.report_violation(Oracle::Liveness, format!("c{client_id} is not closed by its deadline"));
+        }
     }
 }

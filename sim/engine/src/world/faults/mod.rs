@@ -88,6 +88,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::PauseClient(fault) => fault,
         Action::Disconnect(fault) => fault,
         Action::CrashClient(fault) => fault,
+        Action::CloseClient(fault) => fault,
         Action::Jump(fault) => fault,
         Action::Inspect(fault) => fault,
         Action::Miscount(fault) => fault,

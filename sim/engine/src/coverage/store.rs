@@ -1,0 +1,136 @@
+//! The operations, conditions and options of the store that requests use, and the kinds of replies that they get.
+//!
+//! No pattern here leaves out a variant or a field, so a new option does not compile until it is listed.
+
+use super::Coverage;
+use iosdb_core::{LeaseId, Revision};
+use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, PutLease, Range, Reply, Watch};
+
+/// The options that are fields of an operation or a watch, and not variants of an enum.
+#[derive(Clone, Copy)]
+pub(super) enum StoreOption {
+    RangeAtRevision,
+    RangeAtNegativeRevision,
+    RangeLimit,
+    RangeDescending,
+    RangeModifiedFilter,
+    RangeCreatedFilter,
+    PutKeepsValue,
+    PutWithLease,
+    PutPrevious,
+    DeleteLimit,
+    DeletePrevious,
+    SequentialWithLease,
+    CompareInterval,
+    NestedTransaction,
+    GrantWithId,
+    GrantWithoutId,
+    ShowLeaseKeys,
+    LeasesFrom,
+    AlarmRaised,
+    AlarmCleared,
+    WatchPrevious,
+    WatchNoPuts,
+    WatchNoDeletes,
+    WatchStale,
+}
+
+impl Coverage {
+    /// Records the operations of a request that a member has executed.
+    pub fn record_operations(&mut self, operations: List<'_, Operation<'_>>) {
+        operations.into_iter().flatten().for_each(|operation| self.record_operation(operation));
+    }
+
+    fn record_operation(&mut self, operation: Operation<'_>) {
+        use StoreOption::{
+            AlarmCleared, AlarmRaised, DeleteLimit, DeletePrevious, GrantWithId, GrantWithoutId, LeasesFrom,
+            PutKeepsValue, PutPrevious, PutWithLease, SequentialWithLease, ShowLeaseKeys,
+        };
+        self.record_variant(&operation);
+        match operation {
+            Operation::Range(range) => self.record_range(range),
+            Operation::Put(Put { key: _, value, lease, previous }) => {
+                self.record_variant(&lease);
+                let has_lease = matches!(lease, PutLease::To(lease) if lease != LeaseId::NONE);
+                self.record_options([
+                    (PutKeepsValue, value.is_none()),
+                    (PutWithLease, has_lease),
+                    (PutPrevious, previous),
+                ]);
+            }
+            Operation::Delete { keys: _, limit, previous } => {
+                self.record_options([(DeleteLimit, limit != u32::MAX), (DeletePrevious, previous)]);
+            }
+            Operation::PutSequential { prefix: _, value: _, lease } => {
+                self.record_options([(SequentialWithLease, lease != LeaseId::NONE)]);
+            }
+            Operation::If { compares, then, otherwise } => {
+                for Compare { keys, relation, target } in compares.into_iter().flatten() {
+                    self.record_options([(StoreOption::CompareInterval, !matches!(keys, Keys::One(_)))]);
+                    self.record_variant(&relation);
+                    self.record_variant(&target);
+                }
+                for nested in then.into_iter().chain(otherwise).flatten() {
+                    self.record_options([(StoreOption::NestedTransaction, matches!(nested, Operation::If { .. }))]);
+                    self.record_operation(nested);
+                }
+            }
+            Operation::Grant { lease, ttl: _ } => {
+                self.record_variant(if lease == LeaseId::NONE { &GrantWithoutId } else { &GrantWithId });
+            }
+            Operation::ShowLease { lease: _, keys } => self.record_options([(ShowLeaseKeys, keys)]),
+            Operation::Leases { from } => self.record_options([(LeasesFrom, from != LeaseId::NONE)]),
+            Operation::Alarm { alarm, is_active } => {
+                self.record_variant(&alarm.kind);
+                self.record_variant(if is_active { &AlarmRaised } else { &AlarmCleared });
+            }
+            Operation::Increment { key: _, by: _ }
+            | Operation::Refresh { leases: _ }
+            | Operation::Revoke { lease: _ }
+            | Operation::Compact { revision: _ }
+            | Operation::RaiseRevision { revision: _ }
+            | Operation::AllowRewrites => {}
+        }
+    }
+
+    fn record_range(&mut self, range: Range<'_>) {
+        let Range { keys, at, limit, order: Order { by, descending }, part, modified, created } = range;
+        let plain = Range::new(keys);
+        self.record_variant(&keys);
+        self.record_variant(&by);
+        self.record_variant(&part);
+        self.record_options([
+            (StoreOption::RangeAtRevision, at != Revision(0)),
+            (StoreOption::RangeAtNegativeRevision, at == Range::NEGATIVE_REVISION),
+            (StoreOption::RangeLimit, limit != plain.limit),
+            (StoreOption::RangeDescending, descending),
+            (StoreOption::RangeModifiedFilter, modified != plain.modified),
+            (StoreOption::RangeCreatedFilter, created != plain.created),
+        ]);
+    }
+
+    /// Records the options of a watch that has received events.
+    pub fn record_watch(&mut self, Watch { keys: _, previous, no_puts, no_deletes, stale }: Watch<'_>) {
+        use StoreOption::{WatchNoDeletes, WatchNoPuts, WatchPrevious, WatchStale};
+        self.record_options([
+            (WatchPrevious, previous),
+            (WatchNoPuts, no_puts),
+            (WatchNoDeletes, no_deletes),
+            (WatchStale, stale),
+        ]);
+    }
+
+    pub fn record_reply(&mut self, reply: &[u8]) {
+        match Reply::decode(reply) {
+            Ok(Reply::Outcomes(outcomes)) => {
+                outcomes.iter().for_each(|outcome: &OperationReply<'_>| self.record_variant(outcome));
+            }
+            Ok(Reply::Refused(error)) => self.record_variant(&error),
+            Ok(Reply::Brief(_)) | Err(_) => {}
+        }
+    }
+
+    fn record_options<const N: usize>(&mut self, options: [(StoreOption, bool); N]) {
+        options.iter().filter(|(_, is_used)| *is_used).for_each(|(option, _)| self.record_variant(option));
+    }
+}

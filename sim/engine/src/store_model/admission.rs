@@ -1,0 +1,96 @@
+//! The writes that a member must refuse before it proposes them, because of an alarm or the quota.
+//!
+//! The reserve for locks and the ceiling above the quota are far larger than a simulated store with a quota. So the
+//! model assumes that the reserve has room, and that the state is below the ceiling.
+
+use super::{Entry, State, StoreModel, execution::Execution};
+use iosdb_core::{
+    LeaseId,
+    message::{AlarmKind, Refusal},
+};
+use iosdb_store::{List, Operation, Put, PutLease};
+
+/// Bytes that count against the quota for each entry, each attachment of a key to a lease, and each lease.
+const ENTRY_BYTES: u64 = 200;
+const ATTACHMENT_BYTES: u64 = 50;
+const LEASE_BYTES: u64 = 150;
+/// Bytes by which a request may grow a store that is above its quota.
+const SLACK_BYTES: i64 = 64;
+/// The longest key and value, together, that may use the reserve.
+const RESERVED_ENTRY_BYTES_MAX: usize = 512;
+
+impl Entry {
+    fn bytes(&self) -> u64 {
+        let attachment = if self.metadata.lease == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES };
+        ENTRY_BYTES + attachment + (self.key.len() + self.value.len()) as u64
+    }
+}
+
+impl State {
+    pub(super) fn bytes(&self) -> u64 {
+        self.entries.0.iter().map(|entry| entry.bytes()).sum::<u64>() + LEASE_BYTES * self.leases.len() as u64
+    }
+}
+
+impl StoreModel {
+    /// The refusal that a write must get from a member in this state, if any.
+    pub fn refusal(&self, state: &State, request: &[u8]) -> Option<Refusal> {
+        let (operations, limit) = (List::new(request), self.quota_bytes);
+        if let Some(alarm) = state.alarms.iter().find(|alarm| is_forbidden(alarm.kind, operations)) {
+            return Some(Refusal::Alarm(alarm.kind));
+        }
+        let is_above_quota = limit < u64::MAX && state.bytes() > limit;
+        let is_refused = is_above_quota && Execution::new(self, state).growth_bytes(operations) > SLACK_BYTES;
+        is_refused.then_some(Refusal::Full { limit })
+    }
+}
+
+impl Execution<'_> {
+    /// The bytes that operations add outside the reserve, minus those that they free. Each operation is measured
+    /// against the state before the request, whatever the operations before it do.
+    fn growth_bytes(&mut self, operations: List<'_, Operation<'_>>) -> i64 {
+        let entries = &self.before.entries;
+        let new_entry = |length: usize, has_lease: bool| match has_lease && length <= RESERVED_ENTRY_BYTES_MAX {
+            true => 0,
+            false => ENTRY_BYTES as i64 + length as i64,
+        };
+        let growth = |operation| match operation {
+            Operation::Put(Put { key, value: Some(value), lease, .. }) => match entries.get(key) {
+                Some(old) => value.len() as i64 - old.value.len() as i64,
+                None => new_entry(key.len() + value.len(), lease != PutLease::To(LeaseId::NONE)),
+            },
+            Operation::PutSequential { prefix, value, lease } => {
+                new_entry(prefix.len() + value.len(), lease != LeaseId::NONE)
+            }
+            Operation::Increment { key, .. } if entries.get(key).is_none() => new_entry(key.len(), false),
+            Operation::Delete { keys, limit, .. } => {
+                entries.within(keys).iter().take(limit as usize).map(|entry| -(entry.bytes() as i64)).sum()
+            }
+            Operation::If { compares, then, otherwise } => match self.meets_all(compares) {
+                Ok(succeeded) => self.growth_bytes(if succeeded { then } else { otherwise }),
+                Err(_) => self.growth_bytes(then) + self.growth_bytes(otherwise),
+            },
+            _ => 0,
+        };
+        operations.into_iter().flatten().map(growth).sum()
+    }
+}
+
+fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
+    operations.into_iter().flatten().any(|operation| match operation {
+        Operation::If { then, otherwise, .. } => is_forbidden(kind, then) || is_forbidden(kind, otherwise),
+        Operation::Put(_) | Operation::PutSequential { .. } | Operation::Increment { .. } | Operation::Grant { .. } => {
+            true
+        }
+        Operation::Delete { .. }
+        | Operation::Revoke { .. }
+        | Operation::Compact { .. }
+        | Operation::RaiseRevision { .. }
+        | Operation::AllowRewrites => kind == AlarmKind::Corrupt,
+        Operation::Range(_)
+        | Operation::ShowLease { .. }
+        | Operation::Leases { .. }
+        | Operation::Refresh { .. }
+        | Operation::Alarm { .. } => false,
+    })
+}

@@ -1,0 +1,294 @@
+//! The meaning of each operation. Replies have the encoding that `core/store/src/reply.rs` documents.
+//!
+//! The model does not know the limit on the number of alarms, because a simulated store has far fewer.
+
+use super::{Change, Entry, Lease, State, StoreModel};
+use iosdb_core::{LeaseId, Span};
+use iosdb_store::{
+    Codec, ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, encode_list,
+};
+use std::rc::Rc;
+
+/// Bytes of the event that reports the deletion of a key, in addition to the key.
+const DELETION_BYTES: usize = 53;
+/// The outcome of an operation that has no result.
+const DONE: u8 = 11;
+
+/// The encoded outcome of an operation.
+pub(super) type Outcome = Result<Vec<u8>, ExecutionError>;
+
+/// One request, which works on a copy of the state.
+pub(super) struct Execution<'a> {
+    pub model: &'a StoreModel,
+    pub before: &'a State,
+    pub state: State,
+    pub changes: Vec<Change>,
+    /// The lease id that the request's position in the log gives; `None` for a read, which has no position.
+    pub first_lease_id: Option<u64>,
+    operation_count: u32,
+    may_rewrite: bool,
+    reply_bytes: usize,
+    visited_keys: usize,
+    deletion_bytes: usize,
+}
+
+impl<'a> Execution<'a> {
+    pub fn new(model: &'a StoreModel, before: &'a State) -> Self {
+        Self {
+            model,
+            before,
+            state: before.clone(),
+            changes: Vec::new(),
+            first_lease_id: None,
+            operation_count: 0,
+            may_rewrite: false,
+            reply_bytes: 0,
+            visited_keys: 0,
+            deletion_bytes: 0,
+        }
+    }
+
+    /// Returns the reply, and whether the request takes effect.
+    pub fn answer(&mut self, request: &[u8]) -> (Vec<u8>, bool) {
+        match self.run_all(List::new(request)) {
+            Ok(outcomes) => ([&[0], &outcomes[..]].concat(), true),
+            Err(error) => ([vec![1], encode_list(&[error])].concat(), false),
+        }
+    }
+
+    pub fn finish(self) -> (State, Vec<Change>) {
+        (self.state, self.changes)
+    }
+
+    fn run_all(&mut self, operations: List<'_, Operation<'_>>) -> Outcome {
+        let mut outcomes = Vec::new();
+        for operation in operations {
+            self.operation_count += 1;
+            outcomes.append(&mut self.run(operation.ok_or(ExecutionError::Malformed)?)?);
+        }
+        Ok(outcomes)
+    }
+
+    fn run(&mut self, operation: Operation<'_>) -> Outcome {
+        match operation {
+            Operation::Range(range) => return self.range(range),
+            Operation::Put(put) => return self.put(put),
+            Operation::Delete { keys, limit, previous } => return self.delete(keys, limit, previous),
+            Operation::Increment { key, by } => return self.increment(key, by),
+            Operation::PutSequential { prefix, value, lease } => {
+                let suffix = format!("{:016x}{:04x}", self.before.revision.next().0, self.operation_count);
+                let key = [prefix, suffix.as_bytes()].concat();
+                self.write(&key, value, PutLease::To(lease))?;
+                return Ok([vec![5], with_length(&key)].concat());
+            }
+            Operation::If { compares, then, otherwise } => {
+                let succeeded = self.meets_all(compares)?;
+                let outcomes = self.run_all(if succeeded { then } else { otherwise })?;
+                return Ok([vec![6, u8::from(succeeded)], with_length(&outcomes)].concat());
+            }
+            Operation::Grant { lease, ttl } => return self.grant(lease, ttl),
+            Operation::Refresh { leases } => {
+                let ttls: Vec<Span> = leases.items().map(|lease| self.refresh(lease)).collect();
+                return Ok([vec![8], with_length(&encode_list(&ttls))].concat());
+            }
+            Operation::ShowLease { lease, keys } => return self.show_lease(lease, keys),
+            Operation::Leases { from } => return Ok(self.list_leases(from)),
+            Operation::Revoke { lease } => {
+                self.lease(lease)?;
+                self.end_lease(lease);
+            }
+            Operation::Compact { revision } if revision > self.state.revision => {
+                return Err(ExecutionError::FutureRevision(self.state.revision));
+            }
+            Operation::Compact { revision } if revision <= self.state.oldest => {
+                return Err(ExecutionError::Compacted(self.state.oldest));
+            }
+            Operation::Compact { revision } => self.state.oldest = revision,
+            Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
+            Operation::AllowRewrites => self.may_rewrite = true,
+            Operation::Alarm { alarm, is_active: true } => _ = self.state.alarms.insert(alarm),
+            Operation::Alarm { alarm, is_active: false } => _ = self.state.alarms.remove(&alarm),
+        }
+        Ok(vec![DONE])
+    }
+
+    // ---- Limits.
+
+    pub fn is_read(&self) -> bool {
+        self.first_lease_id.is_none()
+    }
+
+    pub fn visit(&mut self) -> Result<(), ExecutionError> {
+        spend(&mut self.visited_keys, 1, self.model.limits.request_keys)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+        spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
+    }
+
+    pub fn push_pair(&mut self, pair: Pair<'_>, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
+        let mut encoded = encode_list(&[pair]);
+        self.reserve(encoded.len())?;
+        pairs.append(&mut encoded);
+        Ok(())
+    }
+
+    // ---- Writes.
+
+    fn put(&mut self, Put { key, value, lease, previous }: Put<'_>) -> Outcome {
+        let old = self.state.entries.get(key).cloned();
+        let value = match (value, &old) {
+            (Some(value), _) => value,
+            (None, Some(old)) => self.reserve(old.value.len()).map(|()| &old.value[..])?,
+            (None, None) => return Err(ExecutionError::KeyNotFound(key.into())),
+        };
+        self.write(key, value, lease)?;
+        let mut pairs = Vec::new();
+        if let Some(old) = old.filter(|_| previous) {
+            self.push_pair(old.pair(), &mut pairs)?;
+        }
+        Ok([vec![2], with_length(&pairs)].concat())
+    }
+
+    fn increment(&mut self, key: &[u8], by: i64) -> Outcome {
+        let (number, lease) = match self.state.entries.get(key) {
+            Some(old) => (String::from_utf8_lossy(&old.value).parse::<i64>().ok(), PutLease::Keep),
+            None => (Some(0), PutLease::To(LeaseId::NONE)),
+        };
+        let number = number.ok_or_else(|| ExecutionError::NotANumber(key.into()))?;
+        let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(key.into()))?;
+        self.write(key, sum.to_string().as_bytes(), lease)?;
+        Ok(numbers(4, &[sum.cast_unsigned()]))
+    }
+
+    fn write(&mut self, key: &[u8], value: &[u8], lease: PutLease) -> Result<(), ExecutionError> {
+        if let PutLease::To(lease) = lease
+            && lease != LeaseId::NONE
+        {
+            self.lease(lease)?;
+            // The deletions at the end of a lease must fit into one message of a watch.
+            let other_keys = self.state.entries.attached_to(lease).filter(|entry| entry.key != key);
+            let mut bytes = other_keys.map(|entry| DELETION_BYTES + entry.key.len()).sum();
+            spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)?;
+        }
+        self.check_first_change(key)?;
+        let revision = self.before.revision.next();
+        let old = self.state.entries.get(key).map(|entry| entry.metadata);
+        let lease = match lease {
+            PutLease::To(lease) => lease,
+            PutLease::Keep => old.ok_or_else(|| ExecutionError::KeyNotFound(key.into()))?.lease,
+        };
+        let (created, version) = old.map_or((revision, 1), |old| (old.created, old.version + 1));
+        let after = Entry::of(Pair { key, value, metadata: Metadata { created, modified: revision, version, lease } });
+        let before = self.state.entries.replace(key, Some(after.clone()));
+        self.changes.push(Change { revision, deleted: false, after, before });
+        Ok(())
+    }
+
+    fn delete(&mut self, keys: Keys<'_>, limit: u32, previous: bool) -> Outcome {
+        let found = self.state.entries.within(keys).to_vec();
+        let (deleted, rest) = found.split_at(found.len().min(limit as usize));
+        for entry in deleted {
+            self.check_first_change(&entry.key)?;
+            self.visit()?;
+            spend(&mut self.deletion_bytes, DELETION_BYTES + entry.key.len(), self.model.limits.deletion_bytes)?;
+        }
+        let mut pairs = Vec::new();
+        for entry in deleted {
+            self.remove(&entry.key);
+            if previous {
+                self.push_pair(entry.pair(), &mut pairs)?;
+            }
+        }
+        Ok(found_outcome(3, deleted.len(), &pairs, rest.first().map(|entry| &entry.key[..])))
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        let revision = self.before.revision.next();
+        let after =
+            Entry::of(Pair { key, value: b"", metadata: Metadata { modified: revision, ..Metadata::default() } });
+        let before = self.state.entries.replace(key, None);
+        self.changes.push(Change { revision, deleted: true, after, before });
+    }
+
+    fn check_first_change(&self, key: &[u8]) -> Result<(), ExecutionError> {
+        let is_rewrite = self.changes.iter().any(|change| change.after.key == key);
+        if is_rewrite && !self.may_rewrite { Err(ExecutionError::DuplicateKey(key.into())) } else { Ok(()) }
+    }
+
+    // ---- Leases.
+
+    /// A lease whose end has come counts as gone, even while it waits for a batch that removes it.
+    fn lease(&self, id: LeaseId) -> Result<Lease, ExecutionError> {
+        self.state
+            .leases
+            .get(&id)
+            .copied()
+            .filter(|lease| lease.end > self.state.log_time)
+            .ok_or(ExecutionError::LeaseNotFound(id))
+    }
+
+    fn grant(&mut self, mut id: LeaseId, ttl: Span) -> Outcome {
+        let State { leases, next_lease_id, log_time, .. } = &mut self.state;
+        if leases.contains_key(&id) {
+            return Err(ExecutionError::LeaseExists(id));
+        }
+        if id == LeaseId::NONE {
+            id = LeaseId(next_lease_id.or(self.first_lease_id).ok_or(ExecutionError::Malformed)?);
+            while leases.contains_key(&id) {
+                id.0 += 1;
+            }
+            *next_lease_id = next_lease_id.map(|_| id.0 + 1);
+        }
+        let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
+        leases.insert(id, Lease { ttl, end: *log_time + ttl });
+        Ok(numbers(7, &[id.0, ttl.0]))
+    }
+
+    fn refresh(&mut self, id: LeaseId) -> Span {
+        let Ok(Lease { ttl, .. }) = self.lease(id) else { return Span::ZERO };
+        self.state.leases.insert(id, Lease { ttl, end: self.state.log_time + ttl });
+        ttl
+    }
+
+    fn show_lease(&mut self, id: LeaseId, with_keys: bool) -> Outcome {
+        let Lease { ttl, end } = self.lease(id)?;
+        let mut keys = Vec::new();
+        self.state.entries.attached_to(id).filter(|_| with_keys).for_each(|entry| (&entry.key[..]).encode(&mut keys));
+        self.reserve(keys.len())?;
+        Ok([numbers(9, &[id.0, ttl.0, end.since(self.state.log_time).0]), with_length(&keys)].concat())
+    }
+
+    fn list_leases(&self, from: LeaseId) -> Vec<u8> {
+        let ids = self.state.leases.keys().copied();
+        let ids: Vec<LeaseId> = ids.filter(|id| *id >= from && self.lease(*id).is_ok()).collect();
+        let (listed, rest) = ids.split_at(ids.len().min(self.model.limits.reply_bytes / 8));
+        [vec![10, u8::from(!rest.is_empty())], with_length(&encode_list(listed))].concat()
+    }
+
+    pub fn end_lease(&mut self, id: LeaseId) {
+        self.state.leases.remove(&id);
+        let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).cloned().collect();
+        attached.iter().for_each(|entry| self.remove(&entry.key));
+    }
+}
+
+/// Adds `amount` to `spent`, unless the sum would exceed `limit`.
+fn spend(spent: &mut usize, amount: usize, limit: usize) -> Result<(), ExecutionError> {
+    *spent = Some(*spent + amount).filter(|sum| *sum <= limit).ok_or(ExecutionError::TooLarge)?;
+    Ok(())
+}
+
+fn with_length(bytes: &[u8]) -> Vec<u8> {
+    encode_list(&[bytes])
+}
+
+fn numbers(tag: u8, numbers: &[u64]) -> Vec<u8> {
+    [tag].into_iter().chain(numbers.iter().flat_map(|number| number.to_le_bytes())).collect()
+}
+
+/// The outcome of a range or a deletion. `next` is present if more keys remain.
+pub(super) fn found_outcome(tag: u8, count: usize, pairs: &[u8], next: Option<&[u8]>) -> Vec<u8> {
+    let more = vec![u8::from(next.is_some())];
+    [numbers(tag, &[count as u64]), with_length(pairs), more, with_length(next.unwrap_or_default())].concat()
+}

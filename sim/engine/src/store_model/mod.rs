@@ -1,0 +1,274 @@
+//! A naive model of the store: what each request must answer, and which changes it must make.
+//!
+//! The model keeps a full copy of all keys for every revision, and never forgets one. It has no index, no rollback and
+//! no snapshot: a request works on a copy, which is dropped if the request fails. The model shares only the types of
+//! requests with the store, and no code that gives them a meaning.
+
+mod admission;
+mod execution;
+mod random_requests;
+mod reads;
+#[cfg(test)]
+mod tests;
+
+pub use random_requests::{RandomRequests, is_random_key, random_key};
+
+use execution::Execution;
+use iosdb_core::{Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
+use iosdb_store::{Event, Keys, Metadata, Pair, REPLY_MAX, Store};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    rc::Rc,
+};
+
+/// Bytes of history that a change takes, in addition to its key and the value that it replaces.
+const CHANGE_BYTES: u64 = 160;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry {
+    pub key: Vec<u8>,
+    pub value: Vec<u8>,
+    pub metadata: Metadata,
+}
+
+/// A change of one key, as a watch reports it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    pub revision: Revision,
+    pub deleted: bool,
+    pub after: Rc<Entry>,
+    pub before: Option<Rc<Entry>>,
+}
+
+/// All entries of one revision, in the order of their keys.
+#[derive(Clone, Default, Debug)]
+struct Entries(Rc<Vec<Rc<Entry>>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    ttl: Span,
+    end: Time,
+}
+
+/// The store at one point of the log.
+#[derive(Clone, Default, Debug)]
+pub struct State {
+    pub revision: Revision,
+    /// The oldest revision that can be read and watched.
+    pub oldest: Revision,
+    log_time: Time,
+    entries: Entries,
+    leases: BTreeMap<LeaseId, Lease>,
+    /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
+    next_lease_id: Option<u64>,
+    alarms: BTreeSet<Alarm>,
+}
+
+/// The limits of the store on the work of one request or batch.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkLimits {
+    pub reply_bytes: usize,
+    pub range_keys: usize,
+    pub request_keys: usize,
+    pub deletion_bytes: usize,
+    pub expired_keys: usize,
+}
+
+impl WorkLimits {
+    pub const DEFAULT: Self = Self {
+        reply_bytes: REPLY_MAX,
+        range_keys: 10_000,
+        request_keys: 100_000,
+        deletion_bytes: 16 << 20,
+        expired_keys: 10_000,
+    };
+}
+
+#[derive(Clone, Debug)]
+pub struct StoreModel {
+    limits: WorkLimits,
+    quota_bytes: u64,
+    state: State,
+    /// The entries of every revision at which they changed.
+    copies: BTreeMap<Revision, Entries>,
+    /// All changes, including the compacted ones.
+    changes: Vec<Change>,
+    /// The revision and the size in bytes of each change that is not compacted.
+    history: VecDeque<(Revision, u64)>,
+    history_bytes: u64,
+    history_bytes_max: u64,
+}
+
+impl Entry {
+    fn of(pair: Pair<'_>) -> Rc<Self> {
+        Rc::new(Self { key: pair.key.to_vec(), value: pair.value.to_vec(), metadata: pair.metadata })
+    }
+
+    fn pair(&self) -> Pair<'_> {
+        Pair { key: &self.key, value: &self.value, metadata: self.metadata }
+    }
+}
+
+impl Change {
+    pub fn of(event: Event<'_>) -> Self {
+        let (after, before) = (Entry::of(event.pair), event.previous.map(Entry::of));
+        Self { revision: event.revision, deleted: event.deleted, after, before }
+    }
+
+    pub fn event(&self) -> Event<'_> {
+        let previous = self.before.as_deref().map(Entry::pair);
+        Event { revision: self.revision, pair: self.after.pair(), deleted: self.deleted, previous }
+    }
+}
+
+impl Entries {
+    fn position(&self, key: &[u8]) -> Result<usize, usize> {
+        self.0.binary_search_by(|entry| entry.key[..].cmp(key))
+    }
+
+    fn get(&self, key: &[u8]) -> Option<&Rc<Entry>> {
+        self.position(key).ok().map(|position| &self.0[position])
+    }
+
+    fn within(&self, keys: Keys<'_>) -> &[Rc<Entry>] {
+        let below = |bound: &[u8]| self.0.partition_point(|entry| entry.key[..] < *bound);
+        match keys {
+            Keys::One(key) => self.get(key).map_or(&[], std::slice::from_ref),
+            Keys::Between(first, end) => &self.0[below(first)..below(end.max(first))],
+            Keys::From(first) => &self.0[below(first)..],
+        }
+    }
+
+    fn attached_to(&self, lease: LeaseId) -> impl Iterator<Item = &Rc<Entry>> {
+        self.0.iter().filter(move |entry| entry.metadata.lease == lease)
+    }
+
+    /// Sets or removes the entry of a key. Returns the entry that the key had.
+    fn replace(&mut self, key: &[u8], entry: Option<Rc<Entry>>) -> Option<Rc<Entry>> {
+        let positions = self.position(key).map_or_else(|gap| gap..gap, |found| found..found + 1);
+        Rc::make_mut(&mut self.0).splice(positions, entry).next()
+    }
+}
+
+impl State {
+    /// Describes the first difference between a store and this state, if there is one.
+    pub fn difference(&self, store: &Store) -> Option<String> {
+        let next_expiry = self.leases.values().map(|lease| lease.end.max(self.log_time)).min();
+        let alarms: Vec<Alarm> = self.alarms.iter().copied().collect();
+        let expected = (self.revision, self.oldest, self.bytes(), next_expiry, alarms);
+        let found = (store.revision(), store.oldest(), store.bytes(), store.next_expiry(), store.usage().alarms);
+        if found != expected {
+            return Some(format!(
+                "its revision, oldest revision, size, next expiry and alarms are {found:?}, not {expected:?}"
+            ));
+        }
+        let expected = || self.entries.0.iter().map(|entry| entry.pair());
+        let text = |pairs: Vec<Pair<'_>>| format!("{pairs:?}");
+        (!store.iter().eq(expected()))
+            .then(|| format!("its entries are {}, not {}", text(store.iter().collect()), text(expected().collect())))
+    }
+}
+
+impl Default for StoreModel {
+    fn default() -> Self {
+        Self::new(WorkLimits::DEFAULT, u64::MAX)
+    }
+}
+
+impl StoreModel {
+    pub fn new(limits: WorkLimits, quota_bytes: u64) -> Self {
+        Self {
+            limits,
+            quota_bytes,
+            state: State { revision: Revision(1), ..State::default() },
+            copies: BTreeMap::from([(Revision(0), Entries::default())]),
+            changes: Vec::new(),
+            history: VecDeque::new(),
+            history_bytes: 0,
+            history_bytes_max: u64::MAX,
+        }
+    }
+
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// The changes at the revisions `from..end`.
+    pub fn changes_in(&self, from: Revision, end: Revision) -> &[Change] {
+        let below = |revision| self.changes.partition_point(|change| change.revision < revision);
+        &self.changes[below(from)..below(end.max(from))]
+    }
+
+    /// The last revision up to `at` that changed a key, and the entries of that revision.
+    fn copy_at(&self, at: Revision) -> (Revision, &Entries) {
+        let (revision, entries) = self.copies.range(..=at).next_back().expect("revision 0 has a copy");
+        (*revision, entries)
+    }
+
+    /// Starts a cluster that was restored from the backup of an empty store. Revisions and ids continue at `first`.
+    pub fn start_restored(&mut self, first: u64) {
+        self.state.revision = Revision(first);
+        self.state.oldest = Revision(first);
+        self.state.next_lease_id = Some(first);
+    }
+
+    /// Begins a batch that has a log time. Leases expire in the order of their ends, each at a revision of its own.
+    pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
+        (self.state.log_time, self.history_bytes_max) = (log_time, history_bytes_max);
+        let ends = self.state.leases.iter().map(|(id, lease)| (lease.end, *id));
+        let expired: BTreeSet<(Time, LeaseId)> = ends.filter(|(end, _)| *end <= log_time).collect();
+        let mut work = 0;
+        for (_, lease) in expired {
+            if work >= self.limits.expired_keys {
+                break;
+            }
+            let mut execution = Execution::new(self, &self.state);
+            execution.end_lease(lease);
+            work += 1 + execution.changes.len();
+            self.commit(execution.finish());
+        }
+    }
+
+    /// Executes the request at this position of the batch at `index`, and returns the reply.
+    pub fn write(&mut self, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
+        let mut execution = Execution::new(self, &self.state);
+        execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
+        let (reply, is_executed) = execution.answer(request);
+        if is_executed {
+            self.commit(execution.finish());
+        }
+        reply
+    }
+
+    /// The reply to a read in `state`, which is the current state or an earlier one.
+    pub fn read(&self, state: &State, request: &[u8]) -> Vec<u8> {
+        Execution::new(self, state).answer(request).0
+    }
+
+    fn commit(&mut self, (state, changes): (State, Vec<Change>)) {
+        let before = std::mem::replace(&mut self.state, state);
+        let has_changes = !changes.is_empty();
+        for mut change in changes {
+            let replaced_bytes = change.before.as_ref().map_or(0, |entry| entry.value.len());
+            let bytes = CHANGE_BYTES + (change.after.key.len() + replaced_bytes) as u64;
+            self.history.push_back((change.revision, bytes));
+            self.history_bytes += bytes;
+            // A watch never reports an entry that existed only inside a request.
+            change.before = change.before.and(before.entries.get(&change.after.key).cloned());
+            self.changes.push(change);
+        }
+        if has_changes {
+            self.state.revision = before.revision.next();
+            self.copies.insert(self.state.revision, self.state.entries.clone());
+        }
+        while let Some(&(revision, bytes)) = self.history.front() {
+            let is_full = has_changes && self.history_bytes > self.history_bytes_max;
+            if revision >= self.state.oldest && !(is_full && revision < self.state.revision) {
+                break;
+            }
+            self.state.oldest = self.state.oldest.max(revision.next());
+            self.history_bytes -= bytes;
+            self.history.pop_front();
+        }
+    }
+}

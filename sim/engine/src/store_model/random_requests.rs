@@ -1,0 +1,200 @@
+//! Random requests with every operation, condition and option of the store, all on the same few keys and leases.
+//!
+//! Revisions, versions and values are drawn near those of the model's current state, because mistakes hide at the
+//! boundaries. The requests may read any key, but change only keys that begin with `~`. These keys sort after those of
+//! all other workloads, so a deletion without an upper bound is harmless too.
+
+use super::State;
+use crate::subject::Random;
+use iosdb_core::{
+    LeaseId, Revision, Span,
+    message::{Alarm, AlarmKind},
+};
+use iosdb_store::{
+    Codec, Compare, Keys, List, Metadata, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
+    encode_list,
+};
+
+/// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
+const KEYS: [&[u8]; 6] = [b"~", b"~a", b"~a\0", b"~b", b"~b/a/key/of/more/than/thirty/two/bytes", b"~\xff"];
+const SEQUENTIAL_PREFIX: &[u8] = b"~a/";
+/// The last value is longer than the slack of the quota.
+const VALUES: [&[u8]; 8] = [b"", b"0", b"1", b"2", b"-7", b"9223372036854775807", b"text", &[b'v'; 70]];
+/// The ids that clients choose. As a signed number, the last one is negative.
+const LEASES: [LeaseId; 3] = [LeaseId(1 << 59), LeaseId((1 << 59) + 1), LeaseId(u64::MAX - (1 << 59))];
+/// The longest time to live of a lease.
+const TTL_MAX_MS: u64 = 1000;
+const DEPTH_MAX: u32 = 2;
+
+/// Whether this is one of the keys that only random requests change.
+pub fn is_random_key(key: &[u8]) -> bool {
+    key.starts_with(b"~")
+}
+
+pub fn random_key(number: u64) -> &'static [u8] {
+    KEYS[number as usize % KEYS.len()]
+}
+
+pub struct RandomRequests<'a> {
+    pub random: Random,
+    pub state: &'a State,
+    /// The last lease that the client was granted. Other leases with ids that the store chose may belong to others.
+    pub granted_lease: LeaseId,
+    pub raises_alarms: bool,
+}
+
+impl RandomRequests<'_> {
+    pub fn request(&mut self) -> Vec<u8> {
+        match self.random.below(12) {
+            0..3 => self.exclusive_operation(),
+            3..6 => self.operations(1, 0, false),
+            6 => [encode_list(&[Operation::AllowRewrites]), self.operations(2, 0, true)].concat(),
+            _ => self.operations(1, 0, true),
+        }
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    /// An operation that must be the only one of its request.
+    fn exclusive_operation(&mut self) -> Vec<u8> {
+        let leases = encode_list(&[self.lease(), self.lease()]);
+        let operation = match self.random.below(if self.raises_alarms { 19 } else { 16 }) {
+            0..6 => {
+                let lease = if self.one_in(3) { LeaseId::NONE } else { *self.random.pick(&LEASES) };
+                Operation::Grant { lease, ttl: Span::millis(self.random.below(TTL_MAX_MS)) }
+            }
+            6..8 => Operation::Refresh { leases: List::new(&leases) },
+            8 => Operation::Revoke { lease: self.lease() },
+            9..11 => Operation::ShowLease { lease: self.lease(), keys: !self.one_in(3) },
+            11 => Operation::Leases { from: self.lease() },
+            12..15 => Operation::Compact { revision: self.revision() },
+            15 => Operation::RaiseRevision { revision: Revision(self.state.revision.0 + self.random.below(5) - 1) },
+            _ => match self.state.alarms.first().filter(|_| !self.one_in(4)) {
+                Some(alarm) => Operation::Alarm { alarm: *alarm, is_active: false },
+                None => {
+                    let kind = *self.random.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
+                    Operation::Alarm { alarm: Alarm { member: self.random.below(2), kind }, is_active: self.one_in(2) }
+                }
+            },
+        };
+        encode_list(&[operation])
+    }
+
+    fn operations(&mut self, count_min: u64, depth: u32, may_write: bool) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for _ in 0..count_min + self.random.below(3) {
+            let operation = match self.random.below(if may_write { 16 } else { 4 }) {
+                0 | 4 if depth < DEPTH_MAX && !self.one_in(4) => {
+                    let compares: Vec<Compare<'_>> = (0..self.random.below(3)).map(|_| self.compare()).collect();
+                    let compares = encode_list(&compares);
+                    let [then, otherwise] = [(); 2].map(|()| self.operations(0, depth + 1, may_write));
+                    let (then, otherwise) = (List::new(&then), List::new(&otherwise));
+                    Operation::If { compares: List::new(&compares), then, otherwise }.encode(&mut bytes);
+                    continue;
+                }
+                0..5 => Operation::Range(self.range()),
+                5..7 => Operation::Delete { keys: self.keys(), limit: self.limit(), previous: self.one_in(2) },
+                7 => Operation::Increment { key: self.key(), by: *self.random.pick(&[1, 1, -3, i64::MAX]) },
+                8 => Operation::PutSequential { prefix: SEQUENTIAL_PREFIX, value: self.value(), lease: self.lease() },
+                _ => {
+                    let value = Some(self.value()).filter(|_| !self.one_in(8));
+                    let lease = if self.one_in(8) { PutLease::Keep } else { PutLease::To(self.lease()) };
+                    Operation::Put(Put { key: self.key(), value, lease, previous: self.one_in(2) })
+                }
+            };
+            operation.encode(&mut bytes);
+        }
+        bytes
+    }
+
+    fn range(&mut self) -> Range<'static> {
+        let part = *self.random.pick(&[Part::Entries, Part::Entries, Part::Keys, Part::Count]);
+        // Other workloads may have large values, which would change the load.
+        let keys = if part != Part::Entries && self.one_in(3) { Keys::ALL } else { self.keys() };
+        let mut range = Range { part, limit: self.limit(), ..Range::new(keys) };
+        if self.one_in(2) {
+            range.at = if self.one_in(32) { Range::NEGATIVE_REVISION } else { self.revision() };
+        }
+        if self.one_in(3) {
+            let fields = [SortBy::Key, SortBy::Version, SortBy::Created, SortBy::Modified, SortBy::Value];
+            range.order = Order { by: *self.random.pick(&fields), descending: self.one_in(2) };
+        }
+        for filter in [&mut range.modified, &mut range.created] {
+            let Metadata { created, modified, .. } = self.metadata(None);
+            let bound = *self.random.pick(&[created, modified]);
+            match self.random.below(12) {
+                0 => filter.0 = bound,
+                1 => filter.1 = bound,
+                _ => {}
+            }
+        }
+        range
+    }
+
+    fn compare(&mut self) -> Compare<'static> {
+        let keys = self.keys();
+        let Metadata { created, modified, version, .. } = self.metadata(Some(keys));
+        let mut near = |number: u64| (number + self.random.below(3)).saturating_sub(1);
+        let (created, modified, version) = (Revision(near(created.0)), Revision(near(modified.0)), near(version));
+        let targets = [
+            Target::Value(self.value()),
+            Target::Version(version),
+            Target::Created(created),
+            Target::Modified(modified),
+            Target::Lease(self.lease()),
+        ];
+        let relation = *self.random.pick(&[Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater]);
+        Compare { keys, relation, target: *self.random.pick(&targets) }
+    }
+
+    /// The metadata of one of these keys; by default, of any key of random requests.
+    fn metadata(&mut self, keys: Option<Keys<'_>>) -> Metadata {
+        match self.state.entries.within(keys.unwrap_or(Keys::From(KEYS[0]))) {
+            [] => Metadata::default(),
+            entries => self.random.pick(entries).metadata,
+        }
+    }
+
+    fn key(&mut self) -> &'static [u8] {
+        KEYS[self.random.below(KEYS.len() as u64) as usize]
+    }
+
+    fn value(&mut self) -> &'static [u8] {
+        VALUES[self.random.below(VALUES.len() as u64) as usize]
+    }
+
+    /// A few intervals are empty, or end before they begin.
+    fn keys(&mut self) -> Keys<'static> {
+        let (one, other) = (self.key(), self.key());
+        match self.random.below(8) {
+            0..3 => Keys::One(one),
+            3..5 => Keys::From(one.min(other)),
+            5..7 => Keys::Between(one.min(other), one.max(other)),
+            _ => Keys::Between(one, other),
+        }
+    }
+
+    fn limit(&mut self) -> u32 {
+        if self.one_in(2) { u32::MAX } else { self.random.below(4) as u32 }
+    }
+
+    /// A revision near the current one or near the oldest one, or between them.
+    fn revision(&mut self) -> Revision {
+        let (oldest, current) = (self.state.oldest.0, self.state.revision.0);
+        Revision(match self.random.below(8) {
+            0..2 => current,
+            2..4 => (current + 1).saturating_sub(self.random.below(6)),
+            4 => (oldest + 1).saturating_sub(self.random.below(3)),
+            _ => oldest + self.random.below(current - oldest + 1),
+        })
+    }
+
+    /// No lease, or a lease that most likely exists.
+    fn lease(&mut self) -> LeaseId {
+        let lease = if self.one_in(4) { self.granted_lease } else { *self.random.pick(&LEASES) };
+        let is_wanted = if self.state.leases.contains_key(&lease) { !self.one_in(4) } else { self.one_in(12) };
+        if is_wanted { lease } else { LeaseId::NONE }
+    }
+}

@@ -1,0 +1,143 @@
+//! The meaning of ranges and conditions.
+
+use super::{
+    Entries, Entry,
+    execution::{Execution, Outcome, found_outcome},
+};
+use iosdb_core::Revision;
+use iosdb_store::{Compare, ExecutionError, Keys, List, Metadata, Order, Pair, Part, Range, Relation, SortBy, Target};
+use std::{collections::BTreeSet, rc::Rc};
+
+/// A key that a read visits, with its entry at the revision of the read.
+type VisitedKey = (Vec<u8>, Option<Rc<Entry>>);
+
+impl Execution<'_> {
+    /// Whether the conditions held before the request.
+    pub fn meets_all(&mut self, compares: List<'_, Compare<'_>>) -> Result<bool, ExecutionError> {
+        for compare in compares.items() {
+            let mut is_met = None;
+            for (_, entry) in self.visited_keys(compare.keys, self.before.revision) {
+                self.visit()?;
+                is_met = entry.map(|entry| meets(&compare, Some(&entry.value), entry.metadata)).or(is_met);
+                if is_met == Some(false) {
+                    break;
+                }
+            }
+            if !is_met.unwrap_or_else(|| meets(&compare, None, Metadata::default())) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn range(&mut self, range: Range<'_>) -> Outcome {
+        let Range { keys, at, limit, order, part, modified, created } = range;
+        if at == Range::NEGATIVE_REVISION || at != Revision(0) && at < self.state.oldest {
+            return Err(ExecutionError::Compacted(self.state.oldest));
+        }
+        if at > self.state.revision {
+            return Err(ExecutionError::FutureRevision(self.state.revision));
+        }
+        // The store knows the number of its keys, so it visits none. Therefore it reports no key at which to continue.
+        if range == (Range { at, limit, part: Part::Count, ..Range::new(Keys::ALL) }) && !self.has_changed_since(at) {
+            let (count, limit) = (self.state.entries.within(keys).len(), limit as usize);
+            return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
+        }
+        let mut visited = self.visited_keys(keys, at);
+        for (_, entry) in &mut visited {
+            entry.take_if(|entry| !(modified.0..=modified.1).contains(&entry.metadata.modified));
+            entry.take_if(|entry| !(created.0..=created.1).contains(&entry.metadata.created));
+        }
+        if order == Order::default() {
+            self.page(&visited, limit as usize, part)
+        } else {
+            self.sorted(&visited, limit as usize, part, order)
+        }
+    }
+
+    /// The first keys, up to the range's own limit or a limit of the store. Only a read can continue on another page.
+    fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
+        let limits = self.model.limits;
+        let keys_max = if part == Part::Count { limits.request_keys } else { limits.range_keys };
+        let (mut count, mut pairs) = (0, Vec::new());
+        for (position, (key, entry)) in visited.iter().enumerate() {
+            if entry.is_some() && count == limit {
+                return Ok(found_outcome(1, count, &pairs, Some(key)));
+            }
+            let has_room = position < keys_max
+                && self.visit().is_ok()
+                && entry.as_ref().is_none_or(|entry| self.push_part(entry, part, &mut pairs).is_ok());
+            match (has_room, self.is_read()) {
+                (true, _) => count += usize::from(entry.is_some()),
+                (false, true) => return Ok(found_outcome(1, count, &pairs, Some(key))),
+                (false, false) => return Err(ExecutionError::TooLarge),
+            }
+        }
+        Ok(found_outcome(1, count, &pairs, None))
+    }
+
+    fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
+        visited.iter().try_for_each(|_| self.visit())?;
+        let mut found: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
+        found.sort_by(|one, other| {
+            let ordering = match order.by {
+                SortBy::Key => one.key.cmp(&other.key),
+                SortBy::Version => one.metadata.version.cmp(&other.metadata.version),
+                SortBy::Created => one.metadata.created.cmp(&other.metadata.created),
+                SortBy::Modified => one.metadata.modified.cmp(&other.metadata.modified),
+                SortBy::Value => one.value.cmp(&other.value),
+            };
+            if order.descending { ordering.reverse() } else { ordering }.then(one.key.cmp(&other.key))
+        });
+        let mut pairs = Vec::new();
+        found.iter().take(limit).try_for_each(|entry| self.push_part(entry, part, &mut pairs))?;
+        Ok(found_outcome(1, found.len().min(limit), &pairs, (found.len() > limit).then_some(b"")))
+    }
+
+    fn push_part(&mut self, entry: &Entry, part: Part, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
+        match part {
+            Part::Entries => self.push_pair(entry.pair(), pairs),
+            Part::Keys => self.push_pair(Pair { value: b"", ..entry.pair() }, pairs),
+            Part::Count => Ok(()),
+        }
+    }
+
+    /// A read of the current state sees the changes of its own request. A read at a revision never does.
+    fn entries_at(&self, at: Revision) -> &Entries {
+        if at == Revision(0) { &self.state.entries } else { self.model.copy_at(at).1 }
+    }
+
+    fn has_changed_since(&self, at: Revision) -> bool {
+        at != Revision(0) && (!self.changes.is_empty() || self.model.copy_at(self.state.revision).0 > at)
+    }
+
+    /// The keys that count against the limits of a read: those that exist now, and for a read of an earlier state also
+    /// those that the history mentions. They include every key that existed at `at`.
+    fn visited_keys(&self, keys: Keys<'_>, at: Revision) -> Vec<VisitedKey> {
+        let entries = self.entries_at(at);
+        let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));
+        let mut visited: BTreeSet<&[u8]> = existing.map(|entry| &entry.key[..]).collect();
+        if self.has_changed_since(at) {
+            let changes = self.model.changes_in(self.state.oldest, self.state.revision.next()).iter();
+            let changed = changes.chain(&self.changes).map(|change| &change.after.key[..]);
+            visited.extend(changed.filter(|key| keys.contains(key)));
+        }
+        visited.into_iter().map(|key| (key.to_vec(), entries.get(key).cloned())).collect()
+    }
+}
+
+fn meets(compare: &Compare<'_>, value: Option<&[u8]>, metadata: Metadata) -> bool {
+    let ordering = match compare.target {
+        Target::Value(other) => value.map(|value| value.cmp(other)),
+        Target::Version(other) => Some(metadata.version.cmp(&other)),
+        Target::Created(other) => Some(metadata.created.cmp(&other)),
+        Target::Modified(other) => Some(metadata.modified.cmp(&other)),
+        Target::Lease(other) => Some(metadata.lease.0.cast_signed().cmp(&other.0.cast_signed())),
+    };
+    ordering.is_some_and(|ordering| match compare.relation {
+        Relation::Equal => ordering.is_eq(),
+        Relation::NotEqual => ordering.is_ne(),
+        Relation::Less => ordering.is_lt(),
+        Relation::Greater => ordering.is_gt(),
+    })
+}

@@ -1,0 +1,122 @@
+//! One store and the model, without a cluster. This runs far more requests than a sweep does in the same time.
+
+use super::*;
+use crate::{choice::Chooser, subject::Random};
+use iosdb_core::{
+    Configuration, ConfigurationDraft,
+    message::Refusal,
+    service::{Access, ApplyContext, Captured},
+};
+use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
+
+struct Comparison {
+    store: Store,
+    model: StoreModel,
+    choose: Chooser,
+    history_bytes: u64,
+    batches: u32,
+}
+
+impl Comparison {
+    fn new(seed: u64, history_bytes: u64, quota_bytes: u64) -> Self {
+        let mut store = Store::new(Limits { quota_bytes, ..Limits::default() });
+        let draft = crate::scenario::Cluster::default().configuration().unwrap().draft().clone();
+        store.configure(&Configuration::new(ConfigurationDraft { history_bytes, ..draft }).unwrap());
+        Self {
+            store,
+            model: StoreModel::new(WorkLimits::DEFAULT, quota_bytes),
+            choose: Chooser::new(seed),
+            history_bytes,
+            batches: 0,
+        }
+    }
+
+    fn run_random(&mut self) {
+        let (random, state) = (Random::new(self.choose, 0, self.batches), self.model.state());
+        let granted_lease = state.leases.keys().next().copied().unwrap_or(LeaseId::NONE);
+        let request = RandomRequests { random, state, granted_lease, raises_alarms: true }.request();
+        self.run(&request);
+    }
+
+    /// Runs a request as a read if it is one, and as a write. Compares the replies, the events and the states.
+    fn run(&mut self, request: &[u8]) {
+        let operations = List::<Operation<'_>>::new(request);
+        self.batches += 1;
+        let mut reply = Vec::new();
+        if iosdb_store::check(request) == Ok(Access::Read) {
+            self.store.query(request, &mut reply);
+            let expected = self.model.read(self.model.state(), request);
+            assert_eq!(Reply::decode(&reply), Reply::decode(&expected), "{operations:?}");
+        }
+        let refusal = self.store.check(Access::Write, request).err().map(Refusal::from);
+        assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
+        let (index, first) = (Index(self.batches.into()), self.store.revision().next());
+        let log_time = Time::ZERO + Span::millis(10 * index.0);
+        let at = ApplyContext { index, position: 0, log_time, caller: Default::default() };
+        self.store.advance(&at);
+        self.model.begin_batch(log_time, self.history_bytes);
+        if refusal.is_none() {
+            reply.clear();
+            self.store.apply(&at, request, &mut reply);
+            assert_eq!(Reply::decode(&reply), Reply::decode(&self.model.write(index, 0, request)), "{operations:?}");
+        }
+        assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
+        let (first, mut events) = (first.max(self.store.oldest()), Vec::new());
+        let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
+        self.store.events(&watch, first.into(), usize::MAX, &mut events);
+        let expected = self.model.changes_in(first, self.store.revision().next());
+        assert_eq!(List::new(&events).items().map(Change::of).collect::<Vec<_>>(), expected, "{operations:?}");
+    }
+
+    /// Takes a snapshot while the store executes more requests. Continues with the store that the snapshot restores.
+    fn restart_from_snapshot(&mut self) {
+        let (expected, model) = (self.store.clone(), self.model.clone());
+        let mut copy = self.store.blank();
+        self.store.snapshot_begin();
+        loop {
+            let mut part = Vec::new();
+            match self.store.snapshot_next(&mut part) {
+                Captured::Taken => assert!(copy.restore(&part), "{part:?}"),
+                Captured::Skipped => {}
+                Captured::End => break,
+            }
+            self.run_random();
+        }
+        assert_eq!(copy.fingerprint(), expected.fingerprint());
+        assert_eq!(copy, expected, "the copy is the state at the beginning of the snapshot");
+        (self.store, self.model) = (copy, model);
+    }
+}
+
+#[test]
+fn store_agrees_with_the_model_across_snapshots() {
+    for seed in 0..30 {
+        let history_bytes = [1, 2000, 1 << 20][seed as usize % 3];
+        let mut comparison = Comparison::new(seed, history_bytes, if seed % 5 == 0 { 900 } else { 1 << 30 });
+        for _ in 0..10 {
+            (0..100).for_each(|_| comparison.run_random());
+            comparison.restart_from_snapshot();
+        }
+    }
+}
+
+#[test]
+fn store_agrees_with_the_model_when_replies_are_full() {
+    let value = vec![b'v'; REPLY_MAX / 2];
+    let mut comparison = Comparison::new(0, 1 << 30, 1 << 30);
+    for _ in 0..20 {
+        (0..3).for_each(|number| comparison.run(&encode_list(&[Operation::put(random_key(number), &value)])));
+        comparison.run(&encode_list(&[Operation::Range(Range::new(Keys::ALL))]));
+        (0..5).for_each(|_| comparison.run_random());
+    }
+}
+
+#[test]
+fn detects_a_store_with_another_state() {
+    let mut comparison = Comparison::new(0, 1 << 20, 1 << 30);
+    let mut other = comparison.model.clone();
+    comparison.run(&encode_list(&[Operation::put(b"key", b"1")]));
+    assert!(other.state().difference(&comparison.store).unwrap().contains("its revision"));
+    other.write(Index(1), 0, &encode_list(&[Operation::put(b"key", b"2")]));
+    assert!(other.state().difference(&comparison.store).unwrap().contains("its entries"));
+}

@@ -1,0 +1,92 @@
+//! An application that locks as a client of etcd does: a [`Claim`] keeps a lease alive, and a [`Contender`] waits for
+//! the lock with that lease. The application reports what a claim to the lock would report, so the same rules apply.
+
+use super::{CLAIM_NAME, ID_RANGE_SIZE};
+use bytes::Bytes;
+use iosdb_core::{Time, client::OperationId};
+use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
+
+/// The contender's requests are numbered from here. Those of the lease have lower numbers.
+const FIRST_REQUEST: u64 = ID_RANGE_SIZE / 2;
+
+#[derive(Debug)]
+pub struct LeasedContender {
+    lease: Claim,
+    /// The last report of the lease, until the lease ends.
+    holding: Option<Holding>,
+    /// Present once the lease is granted.
+    contender: Option<Contender>,
+    /// The time at which the application stops waiting; [`Time::NEVER`] once it has won or stopped.
+    acquire_deadline: Time,
+    last_report: Option<Holding>,
+}
+
+impl LeasedContender {
+    /// `lease` must be a claim without a target.
+    pub fn new(lease: Claim, acquire_deadline: Time) -> Self {
+        Self { lease, holding: None, contender: None, acquire_deadline, last_report: None }
+    }
+
+    fn step_lease(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let mut outputs = Vec::new();
+        self.lease.step(now, input, &mut outputs);
+        for output in outputs {
+            match output {
+                RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
+                    let name = Bytes::from_static(CLAIM_NAME.as_bytes());
+                    self.contender.get_or_insert_with(|| Contender::new(name, Bytes::new(), holding.lease));
+                    self.holding = Some(holding);
+                }
+                RecipeOutput::Report(Report::Ended(_)) => {
+                    (self.holding, self.acquire_deadline) = (None, Time::NEVER);
+                    out.push(output);
+                    self.step_contender(now, RecipeInput::Release, out);
+                }
+                output => out.push(output),
+            }
+        }
+    }
+
+    fn step_contender(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let Some(contender) = &mut self.contender else { return };
+        let mut outputs = Vec::new();
+        contender.step(now, input, &mut outputs);
+        // The application is finished when its lease is.
+        for mut output in outputs.into_iter().filter(|output| *output != RecipeOutput::Finished) {
+            if let RecipeOutput::Submit { request, .. } = &mut output {
+                request.0 += FIRST_REQUEST;
+            }
+            out.push(output);
+        }
+    }
+}
+
+impl Recipe for LeasedContender {
+    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let (for_lease, for_contender) = match input {
+            RecipeInput::Outcome { request: OperationId(number @ FIRST_REQUEST..), outcome } => {
+                (RecipeInput::Wake, RecipeInput::Outcome { request: OperationId(number - FIRST_REQUEST), outcome })
+            }
+            RecipeInput::Outcome { .. } | RecipeInput::Release => (input, RecipeInput::Wake),
+            input => (RecipeInput::Wake, input),
+        };
+        self.step_lease(now, for_lease, out);
+        self.step_contender(now, for_contender, out);
+        let state = self.contender.as_ref().map(Contender::state);
+        if let (Some(ContenderState::Won(fence)), Some(holding)) = (state, &self.holding) {
+            let holding = Holding { fence: Some(fence.clone()), ..holding.clone() };
+            self.acquire_deadline = Time::NEVER;
+            if self.last_report.replace(holding.clone()).as_ref() != Some(&holding) {
+                out.push(RecipeOutput::Report(Report::Held(holding)));
+            }
+        } else if matches!(state, Some(ContenderState::Lost | ContenderState::Failed)) || self.acquire_deadline <= now {
+            self.step_lease(now, RecipeInput::Release, out);
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let waiting = self.contender.as_ref().and_then(Contender::deadline);
+        let timeout = Some(self.acquire_deadline).filter(|at| *at != Time::NEVER);
+        [self.lease.deadline(), waiting, timeout].into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,292 @@
+//! The oracle `model`: every reply of every member is compared with the [naive model](crate::store_model).
+//!
+//! The model executes a batch when the first member has executed it. That member reports the log time of the batch,
+//! and the session and sequence number of each request that took effect. The ghost checks these reports. The bytes of
+//! a request are those that arrived at a member. So the model sees all requests, whichever client sent them.
+//!
+//! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
+//! log up to the index that the member has applied:
+//! - The reply to a write is the reply of its one execution, or the brief form of that reply.
+//! - A member evaluates a read, and decides whether to admit a write, in the step in which it answers. So it uses the
+//!   state of an index that it had applied during that step. The oracle `read` checks that the index is recent enough.
+//! - A write takes effect only if some member has admitted it.
+
+use super::World;
+use crate::{
+    oracle::Oracle,
+    store_model::{State, StoreModel},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Batch, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId, Time,
+    backup::Origin,
+    message::{Body, ClientResponse, Refusal, RequestKey},
+};
+use iosdb_store::{BriefReply, List, Operation, OperationReply, Reply};
+use std::collections::BTreeMap;
+
+type WriteKey = (SessionId, Sequence);
+
+#[derive(Debug)]
+pub struct ModelCheck {
+    pub model: StoreModel,
+    /// The state after each batch, in the order of the log.
+    states: Vec<(Index, State)>,
+    writes: BTreeMap<WriteKey, Write>,
+    /// The requests of reads, by member, connection and tag.
+    reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
+}
+
+#[derive(Debug)]
+struct Write {
+    request: Bytes,
+    /// Whether the request has reached a member in a state that admits it.
+    is_admitted: bool,
+    /// The revision and the reply of its execution.
+    result: Option<(Revision, Vec<u8>)>,
+}
+
+/// What is known about a step of a member before the step.
+#[derive(Clone, Copy)]
+pub struct StepStart {
+    applied: Index,
+    write: Option<WriteKey>,
+}
+
+impl Default for ModelCheck {
+    fn default() -> Self {
+        Self::new(StoreModel::default())
+    }
+}
+
+impl ModelCheck {
+    pub fn new(model: StoreModel) -> Self {
+        let states = vec![(Index::ZERO, model.state().clone())];
+        Self { model, states, writes: BTreeMap::new(), reads: BTreeMap::new() }
+    }
+
+    fn last_index(&self) -> Index {
+        self.states.last().expect("there is an initial state").0
+    }
+
+    /// The states of a member whose applied index went from the first index to the second.
+    fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
+        let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;
+        self.states[position(one.min(other))..=position(one.max(other))].iter().map(|(_, state)| state)
+    }
+}
+
+impl World {
+    /// Records the request, if any, that a member is about to process.
+    #[inline]
+    pub(super) fn begin_model_step(&mut self, id: NodeId, input: &Input) -> StepStart {
+        let applied = self.applied(id);
+        let Input::Client { connection, request } = input else { return StepStart { applied, write: None } };
+        let mut write = None;
+        match &request.body {
+            Body::Write { session, sequence, payload, .. } => {
+                let new = || Write { request: payload.clone(), is_admitted: false, result: None };
+                self.model_check.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
+            }
+            Body::Read { payload, .. } => {
+                self.model_check.reads.insert((id, *connection, request.tag), payload.clone());
+            }
+            _ => {}
+        }
+        StepStart { applied, write }
+    }
+
+    /// Follows the outputs of a step with the model. A crash may drop the outputs later, but the member did compute
+    /// them, and other members must compute the same.
+    #[inline]
+    pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
+        if self.subject.is_none()
+            && let Err(text) = self.check_step(id, start, outputs)
+        {
+            self.report_violation(Oracle::Model, format!("{id} {}", with_readable_bytes(&text)));
+        }
+    }
+
+    fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {
+        let applied = (start.applied, self.applied(id));
+        if let Some(key) = start.write {
+            let request = &self.model_check.writes[&key].request;
+            let admits = |state: &State| self.model_check.model.refusal(state, request).is_none();
+            let is_admitted = self.model_check.states_during(applied).any(admits);
+            self.model_check.writes.entry(key).and_modify(|write| write.is_admitted |= is_admitted);
+        }
+        if applied.1 > self.model_check.last_index() {
+            self.execute_batches(id, outputs)?;
+        }
+        for output in outputs {
+            if let Output::Reply { connection, response } = output {
+                self.check_response(id, *connection, response, applied)?;
+            }
+        }
+        if applied.0 != applied.1 && self.scenario.workload.random_clients > 0 {
+            self.check_state(id, applied.1)?;
+        }
+        Ok(())
+    }
+
+    /// Executes the batches that this member is the first to execute.
+    fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
+        let mut requests = Vec::new();
+        for output in outputs {
+            match *output {
+                Output::Note(Note::Executed { position, session, sequence, .. }) => {
+                    requests.push((position, (session, sequence)));
+                }
+                Output::Note(Note::Applied { index, digest, log_time, .. }) => {
+                    if index > self.model_check.last_index() {
+                        self.execute_batch(id, index, (digest, log_time), &requests)?;
+                    }
+                    requests.clear();
+                }
+                _ => {}
+            }
+        }
+        self.record_changes();
+        Ok(())
+    }
+
+    fn execute_batch(
+        &mut self,
+        id: NodeId,
+        index: Index,
+        (digest, log_time): (Digest, Time),
+        requests: &[(u32, WriteKey)],
+    ) -> Result<(), String> {
+        let epochs = self.ghost().epochs();
+        let history_bytes = epochs.range_at_index(index).draft.history_bytes;
+        let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
+        let origin = self.processes[usize::from(id.0)].node.as_ref().map(|node| node.origin());
+        let ModelCheck { model, states, writes, .. } = &mut self.model_check;
+        if let Some(Origin::Started { index: start, first }) = origin
+            && start == index
+        {
+            model.start_restored(first);
+            self.change_log.begin(Revision(first));
+        }
+        if has_log_time {
+            model.begin_batch(log_time, history_bytes);
+        }
+        for (position, key @ (session, sequence)) in requests {
+            let Some(write) = writes.get_mut(key).filter(|write| write.is_admitted) else {
+                return Err(format!("executes request {sequence} of {session}, which no member was allowed to admit"));
+            };
+            let reply = model.write(index, *position, &write.request);
+            self.outcome.marks.record_operations(List::new(&write.request));
+            write.result = Some((model.state().revision, reply));
+        }
+        states.push((index, model.state().clone()));
+        Ok(())
+    }
+
+    fn check_response(
+        &mut self,
+        id: NodeId,
+        connection: ConnectionId,
+        response: &ClientResponse,
+        applied: (Index, Index),
+    ) -> Result<(), String> {
+        let check = &self.model_check;
+        // A response to an unknown request, or to a write that never took effect, is left to the ghost.
+        match response {
+            ClientResponse::Written { session, sequence, revision, payload } => {
+                let Some(Write { request, result: Some(expected), .. }) = check.writes.get(&(*session, *sequence))
+                else {
+                    return Ok(());
+                };
+                if *revision != expected.0 || *payload != expected.1 && !is_brief_form(payload, &expected.1) {
+                    return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
+                }
+                self.outcome.marks.record_reply(payload);
+            }
+            ClientResponse::Read { tag, revision, payload } => {
+                let Some(request) = check.reads.get(&(id, connection, *tag)) else { return Ok(()) };
+                let agrees =
+                    |state: &State| state.revision == *revision && check.model.read(state, request) == *payload;
+                if !check.states_during(applied).any(agrees) {
+                    let state = check.states_during(applied).last().expect("a member has a state");
+                    let expected = check.model.read(state, request);
+                    return Err(describe_mismatch(request, (*revision, payload), (state.revision, &expected)));
+                }
+                self.outcome.marks.record_operations(List::new(request));
+                self.outcome.marks.record_reply(payload);
+            }
+            ClientResponse::Refused { request, refusal: refusal @ (Refusal::Full { .. } | Refusal::Alarm(_)) } => {
+                let request = match *request {
+                    RequestKey::Write(session, sequence) => {
+                        check.writes.get(&(session, sequence)).map(|it| &it.request)
+                    }
+                    RequestKey::Tag(tag) => check.reads.get(&(id, connection, tag)),
+                };
+                let Some(request) = request else { return Ok(()) };
+                let agrees = |state: &State| check.model.refusal(state, request).as_ref() == Some(refusal);
+                if !check.states_during(applied).any(agrees) {
+                    let request = List::<Operation<'_>>::new(request);
+                    return Err(format!("refuses {request:?}, although the model does not: {refusal}"));
+                }
+            }
+            _ => return Ok(()),
+        }
+        self.outcome.checks.count(Oracle::Model);
+        Ok(())
+    }
+
+    /// Compares the whole store of a member with the model. This also finds a difference that no request observes.
+    fn check_state(&self, id: NodeId, applied: Index) -> Result<(), String> {
+        let node = self.processes[usize::from(id.0)].node.as_ref();
+        // A member at index 0 may have lost its state, and a restored state gets its revision only at the start entry.
+        let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());
+        let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
+        let difference = self.model_check.states_during((applied, applied)).find_map(|state| state.difference(store));
+        difference.map_or(Ok(()), |difference| Err(format!("differs from the model at {applied}: {difference}")))
+    }
+}
+
+/// Whether `brief` is the form of `reply` that a session keeps when it has no room for the whole reply.
+fn is_brief_form(brief: &[u8], reply: &[u8]) -> bool {
+    let has_failed = |outcome: &OperationReply<'_>| matches!(outcome, OperationReply::Branch { succeeded: false, .. });
+    let expected = match Reply::decode(reply) {
+        Ok(Reply::Outcomes(outcomes)) => BriefReply::Done { succeeded: !outcomes.iter().any(has_failed) },
+        _ => BriefReply::Refused,
+    };
+    Reply::decode(brief) == Ok(Reply::Brief(expected))
+}
+
+fn describe_mismatch(request: &[u8], found: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
+    let text = |(revision, reply)| format!("{:?} at revision {revision}", Reply::decode(reply));
+    let request = List::<Operation<'_>>::new(request);
+    format!("answers {request:?} with {}; the model gives {}", text(found), text(expected))
+}
+
+/// Replaces each list of bytes in the `Debug` form of a value, such as `[107, 49]`, with a string, such as `"k1"`.
+fn with_readable_bytes(text: &str) -> String {
+    let readable = |rest: &str| {
+        let (list, after) = rest.split_once(']')?;
+        let bytes: Vec<u8> = list.split(", ").map(|byte| byte.parse().ok()).collect::<Option<_>>()?;
+        Some(format!("\"{}\"{after}", bytes.escape_ascii()))
+    };
+    let mut parts = text.split('[');
+    let first = parts.next().unwrap_or_default().to_string();
+    parts.fold(first, |text, part| text + &readable(part).unwrap_or_else(|| format!("[{part}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_in_messages_are_strings() {
+        assert_eq!(with_readable_bytes("a [Put([107, 0]), []]"), r#"a [Put("k\x00"), []]"#);
+    }
+
+    #[test]
+    fn a_brief_reply_must_say_whether_the_conditions_held() {
+        let failed_transaction = [0, 6, 0, 0, 0, 0, 0];
+        assert!(is_brief_form(&[2, 1, 0], &failed_transaction));
+        assert!(!is_brief_form(&[2, 1, 1], &failed_transaction) && !is_brief_form(&[2, 0, 0], &failed_transaction));
+    }
+}

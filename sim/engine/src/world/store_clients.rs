@@ -1,0 +1,150 @@
+//! Clients whose requests are not in the history of operations: bank clients, and clients with
+//! [random requests](crate::store_model::RandomRequests). The oracle `model` checks their replies.
+//!
+//! Each client sends one request at a time. A bank client moves money between accounts, sends transfers that fail at
+//! their second operation, creates pairs of keys with one lease, and reads the accounts at earlier revisions.
+
+use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
+use crate::{choice::Stream, store_model::RandomRequests, subject::Random};
+use iosdb_core::{
+    ConnectionId, LeaseId, Revision, Span,
+    client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
+    message::ReadMode,
+    service::Access,
+};
+use iosdb_store::{Keys, Operation, OperationReply, Range, Reply, encode_list};
+
+/// The key prefix of the accounts. Their values are numbers.
+const ACCOUNT_PREFIX: &[u8] = b"account/";
+/// The key prefix of the pairs of keys that share a lease.
+const PAIR_PREFIX: &[u8] = b"pair/";
+/// The lowest operation id of these clients, and the lowest lease id of bank clients.
+const FIRST_ID: u64 = 1 << 60;
+/// The maximum number of requests per client.
+const BANK_REQUESTS_MAX: u64 = 40;
+const RANDOM_REQUESTS_MAX: u64 = 80;
+
+/// Whether this is one of the keys that only bank clients change.
+pub fn is_bank_key(key: &[u8]) -> bool {
+    key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX)
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreClient {
+    /// The number of requests, over all incarnations.
+    requests_begun: u64,
+    /// For a bank client, the lease of its next pair of keys. For other clients, the last lease that they were granted.
+    lease: Option<LeaseId>,
+}
+
+impl World {
+    /// Random requests replace those of the bank, if a client has both.
+    pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
+        client_id < self.scenario.workload.random_clients
+    }
+
+    /// Schedules a client's next request, if any are left.
+    pub(super) fn schedule_store_request(&mut self, client_id: u8) {
+        let (requests_max, pause_max) = if self.sends_random_requests(client_id) {
+            (RANDOM_REQUESTS_MAX, Span(self.scenario.run.0 / RANDOM_REQUESTS_MAX * 2))
+        } else if client_id < self.scenario.workload.bank_clients {
+            (BANK_REQUESTS_MAX, Span::millis(40))
+        } else {
+            return;
+        };
+        let client = &mut self.clients[usize::from(client_id)];
+        client.store_client.requests_begun += 1;
+        let (incarnation, number) = (client.incarnation, client.store_client.requests_begun);
+        if number <= requests_max {
+            let pause = self.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
+            let item = Scheduled::StoreRequest { client: (client_id, incarnation) };
+            self.queue.put(self.now() + pause, Class::Ready, item);
+        }
+    }
+
+    /// Generates a client's next request.
+    pub(super) fn next_store_request(&mut self, client_id: u8) -> Option<ClientInput> {
+        if self.phase != Phase::Safety {
+            return None;
+        }
+        let StoreClient { requests_begun: number, lease } = self.clients[usize::from(client_id)].store_client;
+        let (request, read_mode) = if self.sends_random_requests(client_id) {
+            let mut random = Random::new(self.choose, client_id, number as u32);
+            // A read without a mode goes through the log.
+            let mode =
+                *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
+            let (state, granted_lease) = (self.model_check.model.state(), lease.unwrap_or(LeaseId::NONE));
+            let raises_alarms = self.scenario.workload.alarms;
+            (RandomRequests { random, state, granted_lease, raises_alarms }.request(), mode)
+        } else {
+            (self.bank_request(client_id), Some(ReadMode::Leader))
+        };
+        let is_read = iosdb_store::check(&request).expect("the request is valid") == Access::Read;
+        Some(ClientInput::Submit {
+            operation: OperationId(FIRST_ID + number),
+            execution_mode: read_mode.filter(|_| is_read).map_or(ExecutionMode::Write, ExecutionMode::Read),
+            caller: Default::default(),
+            is_urgent: iosdb_store::is_refresh(&request),
+            payload: request.into(),
+            deadline: self.now() + self.scenario.cluster.client_deadline,
+        })
+    }
+
+    fn bank_request(&mut self, client_id: u8) -> Vec<u8> {
+        let (latest, choose) = (self.change_log.latest(), self.choose);
+        let StoreClient { requests_begun: number, lease } = &mut self.clients[usize::from(client_id)].store_client;
+        let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
+        let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
+        let by = draw(1, 100, 2) as i64;
+        let withdraw = Operation::Increment { key: &from, by: -by };
+        match (lease.take(), if latest < Revision(2) { 0 } else { draw(0, 9, 3) }) {
+            (Some(lease), _) => {
+                let keys = ["a", "b"].map(|half| format!("pair/{lease}/{half}").into_bytes());
+                encode_list(&[&keys[0], &keys[1]].map(|key| Operation::put_with_lease(key, b"", lease)))
+            }
+            (_, 0..4) => encode_list(&[withdraw, Operation::Increment { key: &to, by }]),
+            // This lease does not exist, so the second operation fails.
+            (_, 4..6) => encode_list(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
+            (_, 6) => {
+                let lease = *lease.insert(LeaseId(FIRST_ID + (u64::from(client_id) << 32) + *number));
+                encode_list(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
+            }
+            _ => {
+                // A restored cluster has no revisions before its first change.
+                let max_lookback = iosdb_checker::history::store::change_count(latest).saturating_sub(1).min(100);
+                let at = Revision(draw(latest.0 - max_lookback, latest.0, 5));
+                let mut end = Vec::new();
+                let accounts = Keys::with_prefix(ACCOUNT_PREFIX, b"", &mut end);
+                encode_list(&[Operation::Range(Range { at, ..Range::new(accounts) })])
+            }
+        }
+    }
+
+    /// Tells a client that the first part of a response has arrived, as a driver does if it reads the response in
+    /// parts. Only clients with random requests get this input, and only for some responses.
+    pub(super) fn announce_response(&mut self, client_id: u8, connection: ConnectionId) {
+        if self.sends_random_requests(client_id)
+            && !self.clients[usize::from(client_id)].paused
+            && self.choose.chance(125_000, Stream::Backpressure, &[connection.0, self.now().0])
+            && let Some(endpoint) = self.endpoint_of(connection)
+        {
+            self.step_client(client_id, ClientInput::Receiving { endpoint });
+        }
+    }
+
+    /// Whether a client's output is the outcome of one of these requests. If so, schedules the next request.
+    pub(super) fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
+        let ClientOutput::Complete { operation: OperationId(FIRST_ID..), outcome } = output else { return false };
+        if let Outcome::Done { reply, .. } = outcome
+            && self.sends_random_requests(client_id)
+            && let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply)
+            && let [OperationReply::Granted { lease, .. }] = outcomes[..]
+        {
+            self.clients[usize::from(client_id)].store_client.lease = Some(lease);
+        }
+        if self.phase == Phase::Safety {
+            self.schedule_store_request(client_id);
+        }
+        true
+    }
+}
