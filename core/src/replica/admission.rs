@@ -97,6 +97,11 @@ impl Waiter {
         }
     }
 
+    /// Whether this is a client that can follow a redirect. A [local](ConnectionId::is_local) client cannot.
+    pub(super) fn can_change_member(&self) -> bool {
+        self.connection().is_some_and(|connection| !connection.is_local())
+    }
+
     /// The client's connection, unless the command was forwarded.
     pub(super) fn connection(&self) -> Option<ConnectionId> {
         match self {
@@ -221,8 +226,9 @@ pub(super) struct Backlog {
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
-    /// The pending registrations of this node's clients. Without this record, each retry would open another session.
-    registrations: BTreeSet<(ConnectionId, RequestKey)>,
+    /// The pending session requests of this node's clients. A client abandons a request that is not pending: each retry
+    /// of a registration would open another session, and a slow keep-alive would never be answered.
+    session_requests: BTreeSet<(ConnectionId, RequestKey)>,
     /// Until this time the queue counts as congested even if it has drained, because refused commands are retried
     /// together.
     overloaded_until: Time,
@@ -244,7 +250,7 @@ impl Backlog {
             bytes: 0,
             last_number: 0,
             writes: RequestNumbers::default(),
-            registrations: BTreeSet::new(),
+            session_requests: BTreeSet::new(),
             overloaded_until: Time::ZERO,
             urgent_bytes_by_connection: BTreeMap::new(),
             window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
@@ -286,9 +292,9 @@ impl Backlog {
         self.writes.get(write).is_some()
     }
 
-    /// Whether a write or a registration of this client is queued here, or has left the queue and is not finished yet.
+    /// Whether a write or session request of this client is queued here, or has left the queue and is not finished.
     pub(super) fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
-        self.has(request) || self.registrations.contains(&(connection, request))
+        self.has(request) || self.session_requests.contains(&(connection, request))
     }
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of that attempt, or
@@ -328,10 +334,8 @@ impl Backlog {
         self.bytes += size;
         if let Some(write) = request.waiter.write() {
             self.writes.insert(write, self.last_number);
-        } else if let (Command::Register, Waiter::Client { connection, request, .. }) =
-            (&request.command, request.waiter)
-        {
-            self.registrations.insert((connection, request));
+        } else if let Waiter::Client { connection, request, .. } = request.waiter {
+            self.session_requests.insert((connection, request));
         }
         let quota_owner = connection.filter(|_| request.is_urgent);
         if let Some(connection) = quota_owner {
@@ -485,7 +489,7 @@ impl Backlog {
         if let Some(write) = waiter.write() {
             self.writes.remove(write);
         } else if let Waiter::Client { connection, request, .. } = *waiter {
-            self.registrations.remove(&(connection, request));
+            self.session_requests.remove(&(connection, request));
         }
     }
 

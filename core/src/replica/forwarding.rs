@@ -75,8 +75,25 @@ struct ProposedForward {
     digest: Digest,
     /// When the leader first reported this index.
     at: Time,
-    /// Position in the batch, and the client that waits.
-    waiters: Vec<(usize, Waiter)>,
+    commands: Vec<ProposedCommand>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ProposedCommand {
+    /// The command's position in the batch.
+    position: usize,
+    waiter: Waiter,
+    is_urgent: bool,
+}
+
+/// The state of a command that was sent to the leader.
+struct InFlight<'a> {
+    waiter: &'a Waiter,
+    /// When the command was sent, or when the leader reported its index.
+    since: Time,
+    /// `None` until the leader reports it.
+    index: Option<Index>,
+    is_urgent: bool,
 }
 
 impl Forwards {
@@ -111,24 +128,23 @@ impl Forwards {
         if !self.is_idle() {
             self.backlog.forget(connection);
             self.change.take_if(|change| change.client.0 == connection);
-            self.remove(|waiter, _, _| waiter.connection() == Some(connection));
+            self.remove(|command| command.waiter.connection() == Some(connection));
         }
     }
 
-    /// Removes and returns the waiters of sent commands for which `should_remove` is true. The predicate also receives
-    /// the time at which the current wait began, and the command's index if it has one.
-    fn remove(&mut self, should_remove: impl Fn(&Waiter, Time, Option<Index>) -> bool) -> Vec<Waiter> {
+    /// Removes and returns the waiters of sent commands for which `should_remove` is true.
+    fn remove(&mut self, should_remove: impl Fn(InFlight) -> bool) -> Vec<Waiter> {
         let mut removed = Vec::new();
-        for SentForward { at, waiters, .. } in self.sent.values_mut() {
-            removed.extend(
-                waiters.iter_mut().filter_map(|waiter| waiter.take_if(|waiter| should_remove(waiter, *at, None))),
-            );
+        for &mut SentForward { at: since, is_urgent, ref mut waiters, .. } in self.sent.values_mut() {
+            let matches = |waiter: &mut Waiter| should_remove(InFlight { waiter, since, index: None, is_urgent });
+            removed.extend(waiters.iter_mut().filter_map(|waiter| waiter.take_if(matches)));
         }
-        self.proposed.retain(|index, ProposedForward { at, waiters, .. }| {
-            removed.extend(
-                waiters.extract_if(.., |(_, waiter)| should_remove(waiter, *at, Some(*index))).map(|(_, it)| it),
-            );
-            !waiters.is_empty()
+        self.proposed.retain(|&index, ProposedForward { at, commands, .. }| {
+            let matches = |&mut ProposedCommand { ref waiter, is_urgent, .. }: &mut _| {
+                should_remove(InFlight { waiter, since: *at, index: Some(index), is_urgent })
+            };
+            removed.extend(commands.extract_if(.., matches).map(|command| command.waiter));
+            !commands.is_empty()
         });
         removed.iter().for_each(|waiter| self.finish(waiter));
         removed
@@ -143,7 +159,7 @@ impl Forwards {
     /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
-        for waiter in self.remove(|_, _, proposed| proposed.is_some_and(|proposed| proposed <= index)) {
+        for waiter in self.remove(|command| command.index.is_some_and(|proposed| proposed <= index)) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }
     }
@@ -155,7 +171,7 @@ impl Forwards {
             return;
         }
         self.backlog.refuse_all(turn, leader);
-        for waiter in self.remove(|_, _, _| true) {
+        for waiter in self.remove(|_| true) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }
         if let Some(change) = self.change.take() {
@@ -198,8 +214,7 @@ impl Replica {
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         let lag = self.forwards.proposed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
         let is_loaded = self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        let can_move = request.waiter.connection().is_some_and(|connection| !connection.is_local());
-        if is_loaded && request.is_urgent && can_move && lag > self.options.election_timeout {
+        if is_loaded && request.is_urgent && request.waiter.can_change_member() && lag > self.options.election_timeout {
             // The answer might come too late for a session or a lease. The leader answers sooner.
             return Some(request);
         }
@@ -263,12 +278,20 @@ impl Replica {
         let moved = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        // An urgent command that is committed waits only for this replica's lag. The leader answers a retry sooner.
+        let (commit_index, lag_max) = (self.known_commit_index(), self.options.election_timeout);
+        let should_redirect = |command: &InFlight| {
+            command.is_urgent
+                && command.waiter.can_change_member()
+                && command.index.is_some_and(|index| index <= commit_index)
+                && now.since(command.since) > lag_max
+        };
         let forwards = &mut self.forwards;
         forwards.backlog.expire(turn);
         if let Some(change) = forwards.change.take_if(|change| now.since(change.at) >= timeout) {
             respond(turn, change.client, Err(Refusal::Deposed { leader }));
         }
-        for waiter in forwards.remove(|_, at, _| is_late(at)) {
+        for waiter in forwards.remove(|command| is_late(command.since) || should_redirect(&command)) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }
         while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
@@ -305,12 +328,14 @@ impl Replica {
             && index > forwards.applied
         {
             turn.note(Note::ForwardProposed { index });
-            let proposed =
-                forwards.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, waiters: Vec::new() });
+            let proposed = forwards.proposed.entry(index).or_insert(ProposedForward {
+                digest,
+                at: turn.now,
+                commands: Vec::new(),
+            });
             if proposed.digest == digest {
-                return proposed
-                    .waiters
-                    .extend(waiters.iter().map(|(position, waiter)| (at as usize + position, *waiter)));
+                let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
+                return proposed.commands.extend(waiters.into_iter().map(command));
             }
         }
         // The commands were refused, or were proposed at an index that has another batch, or were executed here before
@@ -336,14 +361,15 @@ impl Replica {
             return Vec::new();
         }
         let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
-        proposed.waiters.iter().for_each(|(_, waiter)| self.forwards.finish(waiter));
+        proposed.commands.iter().for_each(|command| self.forwards.finish(&command.waiter));
         let batch = self.log.committed(index).expect("executed entries are committed");
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
         let matching = |(position, waiter): &(usize, Waiter)| {
             proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
         };
-        let (matching, mismatched): (Vec<_>, Vec<_>) = proposed.waiters.iter().copied().partition(matching);
+        let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
+        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(matching);
         mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
         matching
     }

@@ -475,7 +475,7 @@ impl Replica {
         self.requests.backlog.bytes() + self.forwards.backlog.bytes()
     }
 
-    /// Whether a write or a registration is queued, proposed or forwarded here, so that an answer will follow.
+    /// Whether a write or a session request is queued, proposed or forwarded here, so that an answer will follow.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
     }
