@@ -123,6 +123,19 @@ impl SendWindow {
         }
     }
 
+    /// Raises the base delay to two target delays, because acknowledgements now wait in another sender's queue. The
+    /// next sample lowers it again if they do not wait that long.
+    pub fn raise_base_delay(&mut self) {
+        if let Some((base, _)) = &mut self.base {
+            *base = (*base).max(self.target.times(2));
+        }
+    }
+
+    /// Shrinks the send window to [`WINDOW_MIN`], from where it doubles again with each round trip.
+    pub fn restart_slow_start(&mut self) {
+        self.limit = WINDOW_MIN;
+    }
+
     /// Records that `bytes` are sent as flight `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {

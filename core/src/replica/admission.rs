@@ -483,6 +483,16 @@ impl Backlog {
         }
     }
 
+    /// Records that acknowledgements wait behind bulk data that is sent in the opposite direction.
+    pub(super) fn expect_delayed_acks(&mut self) {
+        self.window.raise_base_delay();
+    }
+
+    /// Shrinks the send window, because the receiver has refused commands for overload.
+    pub(super) fn back_off(&mut self) {
+        self.window.restart_slow_start();
+    }
+
     /// Forgets a command that has left the queue, once its client is answered or has disconnected.
     #[inline]
     pub(super) fn finish(&mut self, waiter: &Waiter) {

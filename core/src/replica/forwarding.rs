@@ -324,6 +324,11 @@ impl Replica {
             forwards.sent.remove(&nonce.1);
         }
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
+        if matches!(outcome, ForwardOutcome::Overloaded { retry_after, .. } if retry_after > Span::ZERO) {
+            // Otherwise refused commands keep the link's queue full. This replica's acceptances wait in that queue, so
+            // the leader commits less and refuses more.
+            forwards.backlog.back_off();
+        }
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
             && index > forwards.applied
         {
@@ -401,8 +406,11 @@ impl Replica {
         };
         *latest = nonce;
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
-        if batch.is_large() || self.requests.backlog.is_congested(turn.now) {
-            reply(turn, ForwardOutcome::Received);
+        let is_congested = self.requests.backlog.is_congested(turn.now);
+        if batch.is_large() && is_congested {
+            // The follower's acceptances wait behind its commands. The send window must not mistake that delay for its
+            // own queue: it would shrink, and the follower would fill the link with commands that are then refused.
+            self.requests.backlog.expect_delayed_acks();
         }
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
@@ -410,6 +418,10 @@ impl Replica {
             let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write_key() };
             let deadline = turn.now + Span::millis(u64::from(*timeout));
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
+        }
+        // The receipt follows any refusal, so that the follower shrinks its send window before it sends more.
+        if batch.is_large() || is_congested {
+            reply(turn, ForwardOutcome::Received);
         }
     }
 }
