@@ -1,0 +1,34 @@
+//! Runs simulations, and prints one line of JSON for each. In the scratch copy, this file replaces `sim/src/main.rs`.
+//!
+//! Each argument is a scenario file, or `PROFILE:SEED`. The first violation ends the program.
+
+use iosdb_sim::{
+    Scenario,
+    internals::{Profile, Runner, generate, world::World},
+};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn scenario(name: &str) -> Scenario {
+    for (profile, profile_name) in Profile::NAMES {
+        if let Some(seed) = name.strip_prefix(&format!("{profile_name}:")) {
+            return generate(profile, seed.parse().expect("a seed"));
+        }
+    }
+    std::fs::read_to_string(name).expect("a readable file").parse().expect("a valid scenario")
+}
+
+fn main() {
+    let mut world = World::default();
+    for name in std::env::args().skip(1) {
+        let began = std::time::Instant::now();
+        let outcome = Runner::run(&mut world, &scenario(&name));
+        let oracle = outcome.violation.map(|violation| violation.oracle.to_string());
+        let (seconds, counts) = (began.elapsed().as_secs_f64(), iosdb_core::mutant::take_counts());
+        println!("{}", serde_json::json!((outcome.events, outcome.digest, seconds, &oracle, counts)));
+        if oracle.is_some() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests mutants with the simulator. A survey records which runs each mutant infects, and only those are repeated.
+
+use crate::{
+    process::{self, SURVEY_SECONDS},
+    sample::{Row, Verdict},
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// One seed in this many has the profile `beyond`, as in the long sweeps of `.ci/run full`.
+const BEYOND_ONE_IN: u64 = 6;
+/// The number of runs in one process. With more, an endless loop would take longer to reach its time limit.
+const BATCH_RUNS: usize = 16;
+
+/// A line of the worker: events, digest, seconds, the violated oracle, and the infections of each reached mutant.
+type WorkerLine = (u64, u64, f64, Option<String>, Vec<(usize, u64)>);
+
+/// A scenario or seed, and its outcome without a mutant.
+struct Run {
+    /// A path from the root of the workspace, or `PROFILE:SEED`.
+    name: String,
+    events: u64,
+    digest: u64,
+    seconds: f64,
+    /// The number of infections by each mutant that the run reaches.
+    infections: BTreeMap<usize, u64>,
+}
+
+pub struct Simulations {
+    root: PathBuf,
+    worker: PathBuf,
+    runs: Vec<Run>,
+}
+
+impl Simulations {
+    /// Runs the committed scenarios that are not `skipped` and the first `seeds` seeds without a mutant.
+    pub fn survey(root: &Path, worker: PathBuf, seeds: u64, skipped: &[String]) -> Result<Self, String> {
+        let files = fs::read_dir(root.join("scenarios")).map_err(|error| format!("cannot read scenarios: {error}"))?;
+        let files = files.flatten().map(|file| format!("scenarios/{}", file.file_name().display()));
+        let mut names: Vec<String> = files.filter(|name| name.ends_with(".ios") && !skipped.contains(name)).collect();
+        names.sort();
+        let profile = |seed: u64| if (seed + 1).is_multiple_of(BEYOND_ONE_IN) { "beyond" } else { "swarm" };
+        names.extend((0..seeds).map(|seed| format!("{}:{seed}", profile(seed))));
+        let (mut runs, mut remaining) = (Vec::new(), &names[..]);
+        while !remaining.is_empty() {
+            let mut command = process::command(&worker, None, SURVEY_SECONDS);
+            let (status, output) = process::run(command.current_dir(root).args(remaining))?;
+            let lines = parse(&output)?;
+            if !status.success() {
+                return Err(format!("the simulator fails without a mutant, after {} runs: {status}", lines.len()));
+            }
+            for (events, digest, seconds, oracle, infections) in lines {
+                let name = remaining.split_off_first().expect("one line for each name").clone();
+                match oracle {
+                    Some(oracle) => eprintln!("{name} is left out: it violates {oracle} without a mutant"),
+                    None => {
+                        runs.push(Run { name, events, digest, seconds, infections: infections.into_iter().collect() })
+                    }
+                }
+            }
+        }
+        Ok(Self { root: root.into(), worker, runs })
+    }
+
+    /// Identifies the code and the seeds.
+    pub fn digest(&self) -> String {
+        let bytes: Vec<u8> = self.runs.iter().flat_map(|run| run.digest.to_le_bytes()).collect();
+        format!("{:016x}", xxh3_64(&bytes))
+    }
+
+    /// Repeats runs with a mutant until one fails or the budget is spent. Skips the runs that the row has counted.
+    pub fn test(&self, mutant: usize, budget_events: u64, row: &mut Row) -> Result<(), String> {
+        let plan = plan(&self.runs, mutant, budget_events);
+        if row.verdict == Verdict::Pending {
+            let is_reached = self.runs.iter().any(|run| run.infections.contains_key(&mutant));
+            row.verdict = match (is_reached, plan.is_empty()) {
+                (false, _) => Verdict::NotReached,
+                (true, true) => Verdict::SameValues,
+                (true, false) => Verdict::SameDigests,
+            };
+        }
+        for batch in plan.get(row.runs..).unwrap_or_default().chunks(BATCH_RUNS) {
+            let mut command = process::command(&self.worker, Some(mutant), batch.iter().map(|run| run.seconds).sum());
+            command.current_dir(&self.root).args(batch.iter().map(|run| &run.name));
+            let (status, output) = process::run(&mut command)?;
+            let mut lines = parse(&output)?.into_iter();
+            for run in batch {
+                row.runs += 1;
+                let cause = match lines.next() {
+                    Some((_, digest, _, None, _)) => {
+                        if digest != run.digest {
+                            row.verdict = Verdict::OtherDigests;
+                        }
+                        continue;
+                    }
+                    Some((_, _, _, Some(oracle), _)) => oracle,
+                    None if process::is_timeout(status) => "timeout".into(),
+                    None => "crash".into(),
+                };
+                row.verdict = Verdict::Caught(format!("{cause} in {}", run.name));
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse(output: &str) -> Result<Vec<WorkerLine>, String> {
+    output.lines().map(|line| serde_json::from_str(line).map_err(|error| format!("{line}: {error}"))).collect()
+}
+
+/// The runs to repeat for a mutant. A larger budget only adds runs at the end.
+///
+/// Half of the events go to the runs with the most infections per event. Those runs resemble each other, so the other
+/// half goes to the infected runs in their own order, which begins with the committed scenarios.
+fn plan(runs: &[Run], mutant: usize, budget_events: u64) -> Vec<&Run> {
+    let infections = |run: &Run| run.infections.get(&mutant).copied().unwrap_or(0);
+    let in_order: Vec<&Run> = runs.iter().filter(|run| infections(run) > 0).collect();
+    let mut by_density = in_order.clone();
+    by_density.sort_by_key(|run| run.events * 1000 / infections(run));
+    let mut queues = [(0, by_density.into_iter()), (0, in_order.into_iter())];
+    let mut plan: Vec<&Run> = Vec::new();
+    while queues[0].0 + queues[1].0 < budget_events {
+        let (events, queue) = queues.iter_mut().min_by_key(|(events, _)| *events).expect("there are two queues");
+        let Some(run) = queue.find(|run| plan.iter().all(|planned| planned.name != run.name)) else { break };
+        *events += run.events;
+        plan.push(run);
+    }
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_alternates_between_dense_and_early_runs_and_skips_uninfected_ones() {
+        let runs = [("a", 1), ("b", 0), ("c", 2), ("d", 9), ("e", 5)].map(|(name, infections)| Run {
+            name: name.into(),
+            events: 10,
+            digest: 0,
+            seconds: 0.0,
+            infections: BTreeMap::from([(3, infections)]),
+        });
+        let names = |mutant, budget| plan(&runs, mutant, budget).iter().map(|run| &*run.name).collect::<String>();
+        assert_eq!([names(3, 20), names(3, 1000), names(4, 1000)], ["da", "daec", ""]);
+    }
+}
