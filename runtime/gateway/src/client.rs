@@ -7,7 +7,7 @@
 use crate::{
     error::{COMPACTED, Code, UNEXPECTED_COMPRESSION},
     grpc::{self, PREFIX_LENGTH},
-    transport::{CloseReason, Pipe},
+    transport::{CloseReason, Pipe, RESET_STREAM_DURATION},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use h2::{
@@ -93,10 +93,12 @@ impl Client {
         Self::with_windows(url, STREAM_WINDOW, CONNECTION_WINDOW)
     }
 
-    pub(crate) fn with_windows(url: &str, stream_window: u32, connection_window: u32) -> Self {
+    /// Like [`Client::new`], with other flow control windows, in bytes.
+    pub fn with_windows(url: &str, stream_window: u32, connection_window: u32) -> Self {
         let pipe = Pipe::default();
         let mut handshake = Box::pin(
             client::Builder::new()
+                .reset_stream_duration(RESET_STREAM_DURATION)
                 .initial_window_size(stream_window)
                 .initial_connection_window_size(connection_window)
                 .handshake(pipe.clone()),
@@ -159,8 +161,12 @@ pub struct ClientCall {
 impl ClientCall {
     /// Sends a message. Sending fails only after the call has ended, and the call's result reports that.
     pub fn send(&mut self, message: &impl Message) {
-        let message = message.encode_to_vec();
-        self.send_bytes([&grpc::prefix(&message)[..], &message].concat());
+        self.send_encoded(&message.encode_to_vec());
+    }
+
+    /// Like [`ClientCall::send`], for a message that is already encoded.
+    pub fn send_encoded(&mut self, message: &[u8]) {
+        self.send_bytes([&grpc::prefix(message)[..], message].concat());
     }
 
     pub(crate) fn send_bytes(&mut self, bytes: Vec<u8>) {
@@ -174,10 +180,15 @@ impl ClientCall {
 
     /// The next message of the reply, or `None` at its end.
     pub fn poll_next<R: Message + Default>(&mut self) -> Poll<Result<Option<R>, CallError>> {
+        let message = std::task::ready!(self.poll_encoded())?;
+        Poll::Ready(message.map(R::decode).transpose().map_err(|error| CallError::new(Code::Internal, error)))
+    }
+
+    /// Like [`ClientCall::poll_next`], but leaves the message encoded.
+    pub fn poll_encoded(&mut self) -> Poll<Result<Option<Bytes>, CallError>> {
         loop {
             if let Some(message) = self.take_message()? {
-                let message = R::decode(message).map_err(|error| CallError::new(Code::Internal, error))?;
-                return Poll::Ready(Ok(Some(message)));
+                return Poll::Ready(Ok(Some(message.freeze())));
             }
             if let Some(end) = &self.end {
                 return Poll::Ready(end.clone().map(|()| None));

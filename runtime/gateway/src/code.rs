@@ -25,7 +25,7 @@ pub enum Code {
 
 impl Code {
     /// The code with this number. An undefined number counts as `Unknown`, as gRPC requires.
-    pub(crate) fn from_number(number: i32) -> Self {
+    pub fn from_number(number: i32) -> Self {
         use Code::*;
         let all = [
             Cancelled,

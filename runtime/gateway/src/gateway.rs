@@ -6,6 +6,7 @@ use crate::{
     connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
+    limits::Limits,
     services,
     sessions::StoreRequest,
     shared_replies::SharedReplies,
@@ -28,21 +29,6 @@ use std::{
 /// Maximum bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver
 /// reads in one turn does not bound this work.
 const DECOMPRESSED_BYTES_PER_TURN: usize = 4 << 20;
-
-/// Limits for all clients together.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
-    /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
-    pub calls_max: usize,
-    /// Maximum bytes of one reply. The driver limits the total of all replies: see [`Gateway::memory`].
-    pub reply_bytes_max: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { calls_max: 1 << 16, reply_bytes_max: 128 << 20 }
-    }
-}
 
 /// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
 #[derive(Debug)]
@@ -98,7 +84,7 @@ impl Gateway {
             decompress_cursor: ConnectionId(0),
             connection_memory: 0,
             closed_connections: Vec::new(),
-            calls: Calls::new(scheme, limits.reply_bytes_max, seed),
+            calls: Calls::new(scheme, limits, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
             stream_by_call: BTreeMap::new(),

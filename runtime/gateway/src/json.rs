@@ -5,7 +5,10 @@
 //! fields that have their default value. Requests may also have integers as JSON numbers, and field names in camelCase;
 //! unknown fields are ignored.
 
-use crate::error::{self, Code, Error};
+use crate::{
+    error::{self, Code, Error},
+    messages::DEFINITIONS,
+};
 use bytes::Bytes;
 use http::Uri;
 use prost::Message;
@@ -15,7 +18,6 @@ use prost_reflect::{
 use serde_json::{Deserializer, Serializer};
 use std::{collections::BTreeMap, sync::LazyLock};
 
-const DEFINITIONS: &[u8] = include_bytes!("messages/definitions.bin");
 /// The path prefixes of the same methods in old versions of etcd.
 const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);

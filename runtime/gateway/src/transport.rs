@@ -32,6 +32,10 @@ const INPUT_RETAINED_MAX: usize = 32 << 10;
 /// The timeout for the handshake, and for receiving one request.
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
+/// How long `h2` remembers a stream that it has reset. `h2` measures this time with the system's clock, so any finite
+/// value would make the bytes of a connection depend on that clock. `h2` also limits the number of such streams.
+pub(crate) const RESET_STREAM_DURATION: std::time::Duration = std::time::Duration::MAX;
+
 /// An event on a client's connection.
 #[derive(Debug)]
 pub(crate) enum Event {

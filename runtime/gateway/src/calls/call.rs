@@ -7,6 +7,7 @@ use super::{
 use crate::{
     error::Error,
     ids::CallId,
+    limits::Limits,
     messages::etcdserverpb::ResponseHeader,
     status::{MemberStatus, member_id},
     version::Version,
@@ -144,15 +145,14 @@ impl Call {
         poll_fn(|_| if self.inbox.borrow().has_backpressure() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
-    /// Maximum bytes of one reply, or of one message of a stream.
-    pub fn reply_max(&self) -> usize {
-        self.shared.borrow().reply_max
+    pub fn limits(&self) -> Limits {
+        self.shared.borrow().limits
     }
 
     /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.
     pub fn charge_reply(&self, bytes: usize) -> Result<(), Error> {
         self.charge_memory(bytes);
-        let limit = self.reply_max();
+        let limit = self.limits().reply_bytes_max;
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 

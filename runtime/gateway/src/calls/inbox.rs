@@ -17,8 +17,6 @@ use std::{
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes counted for each event besides its payload.
 const EVENT_OVERHEAD: usize = 64;
-/// A stream waits for its client while more than this many bytes of replies are unread.
-const UNREAD_BYTES_MAX: usize = 1 << 20;
 
 /// An input for a call.
 #[derive(Debug)]
@@ -95,6 +93,7 @@ pub(super) struct Inbox {
     pub received_count: u64,
     /// Bytes of replies that the transport has not taken yet.
     pub unread_bytes: usize,
+    unread_bytes_max: usize,
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
     pub watches: BTreeSet<RequestId>,
@@ -102,8 +101,8 @@ pub(super) struct Inbox {
 
 impl Inbox {
     /// `total` counts the memory of all calls.
-    pub fn new(total: Rc<Cell<usize>>) -> Self {
-        Self { memory: Memory { bytes: 0, total }, ..Self::default() }
+    pub fn new(total: Rc<Cell<usize>>, unread_bytes_max: usize) -> Self {
+        Self { memory: Memory { bytes: 0, total }, unread_bytes_max, ..Self::default() }
     }
 
     pub fn push(&mut self, event: CallEvent) {
@@ -139,6 +138,6 @@ impl Inbox {
 
     /// Whether the call must wait until its client has read replies.
     pub fn has_backpressure(&self) -> bool {
-        self.unread_bytes > UNREAD_BYTES_MAX
+        self.unread_bytes > self.unread_bytes_max
     }
 }

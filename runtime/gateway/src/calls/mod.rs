@@ -20,6 +20,7 @@ pub(crate) use state::CallOutput;
 use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
+    limits::Limits,
     sessions::{DIRECT_CONNECTION, StoreRequest},
     status::MemberStatus,
     version::Version,
@@ -63,9 +64,9 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn new(scheme: &'static str, reply_max: usize, seed: u64) -> Self {
+    pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
-            shared: Rc::new(RefCell::new(Shared::new(scheme, reply_max, seed))),
+            shared: Rc::new(RefCell::new(Shared::new(scheme, limits, seed))),
             tasks: BTreeMap::new(),
             ready: VecDeque::new(),
             last_call: CallId::default(),
@@ -172,7 +173,8 @@ impl Calls {
 
     pub fn start(&mut self, caller: Caller, needs_leader: bool, serve: impl FnOnce(Call) -> CallFuture) -> CallId {
         self.last_call.0 += 1;
-        let (id, inbox) = (self.last_call, Rc::new(RefCell::new(Inbox::new(self.memory.clone()))));
+        let inbox = Inbox::new(self.memory.clone(), self.shared.borrow().limits.unread_bytes_max);
+        let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
         let future = serve(Call { id, caller, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader });
         self.leader_required_count += usize::from(needs_leader);

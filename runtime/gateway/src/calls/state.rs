@@ -3,6 +3,7 @@
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
+    limits::Limits,
     sessions::Sessions,
     status::MemberStatus,
     version::Version,
@@ -42,8 +43,7 @@ pub(super) struct Shared {
     pub version: Version,
     /// `None` while the member is starting.
     pub member: Option<MemberStatus>,
-    /// Bytes that one call may collect for a reply.
-    pub reply_max: usize,
+    pub limits: Limits,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -52,13 +52,13 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub fn new(scheme: &'static str, reply_max: usize, seed: u64) -> Self {
+    pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
             now: Time::ZERO,
             scheme,
             version: Version::default(),
             member: None,
-            reply_max,
+            limits,
             sessions: Sessions::new(seed),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),

@@ -21,7 +21,7 @@ use crate::{
     error::Error,
     json,
     shared_replies::SharedReplies,
-    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
+    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, RESET_STREAM_DURATION},
 };
 use bytes::Bytes;
 use h2::{
@@ -84,6 +84,7 @@ impl Http2Connection {
         let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+            .reset_stream_duration(RESET_STREAM_DURATION)
             .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)

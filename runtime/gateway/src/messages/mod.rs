@@ -12,3 +12,6 @@ pub mod mvccpb;
 pub mod v3electionpb;
 #[rustfmt::skip]
 pub mod v3lockpb;
+
+/// The definitions of all messages and services, as an encoded `FileDescriptorSet`.
+pub const DEFINITIONS: &[u8] = include_bytes!("definitions.bin");

@@ -25,53 +25,57 @@ use bytes::Bytes;
 use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
-/// Returns the function that serves the gRPC method at `path`.
-pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
-    macro_rules! methods {
-        ($($path:literal => $serve:ident($function:path),)*) => {
+macro_rules! methods {
+    ($($path:literal => $serve:ident($function:path),)*) => {
+        /// The paths of all gRPC methods that are served.
+        pub const METHODS: &[&str] = &[$($path,)*];
+
+        /// Returns the function that serves the gRPC method at `path`.
+        pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
             match path {
                 $($path => Some(|call| Box::pin($serve(call, $function))),)*
                 _ => None,
             }
-        };
-    }
-    methods! {
-        "/etcdserverpb.KV/Range" => unary(kv::range),
-        "/etcdserverpb.KV/Put" => unary(kv::put),
-        "/etcdserverpb.KV/DeleteRange" => unary(kv::delete),
-        "/etcdserverpb.KV/Txn" => unary(kv::transaction),
-        "/etcdserverpb.KV/Compact" => unary(kv::compact),
-        "/etcdserverpb.Watch/Watch" => stream(watches::watch),
-        "/etcdserverpb.Lease/LeaseGrant" => unary(leases::grant),
-        "/etcdserverpb.Lease/LeaseRevoke" => unary(leases::revoke),
-        "/etcdserverpb.Lease/LeaseKeepAlive" => stream(leases::keep_alive),
-        "/etcdserverpb.Lease/LeaseTimeToLive" => unary(leases::time_to_live),
-        "/etcdserverpb.Lease/LeaseLeases" => unary(leases::list),
-        "/etcdserverpb.Cluster/MemberList" => unary(cluster::members),
-        "/etcdserverpb.Cluster/MemberAdd" => unary(cluster::add),
-        "/etcdserverpb.Cluster/MemberRemove" => unary(cluster::remove),
-        "/etcdserverpb.Cluster/MemberUpdate" => unary(cluster::update),
-        "/etcdserverpb.Cluster/MemberPromote" => unary(cluster::promote),
-        "/etcdserverpb.Maintenance/Status" => unary(maintenance::status),
-        "/etcdserverpb.Maintenance/Alarm" => unary(alarms::alarm),
-        "/etcdserverpb.Maintenance/Defragment" => unary(maintenance::defragment),
-        "/etcdserverpb.Maintenance/Hash" => unary(maintenance::hash),
-        "/etcdserverpb.Maintenance/HashKV" => unary(maintenance::hash_kv),
-        "/etcdserverpb.Maintenance/Snapshot" => stream(maintenance::snapshot),
-        "/etcdserverpb.Maintenance/MoveLeader" => unary(maintenance::move_leader),
-        "/etcdserverpb.Auth/AuthDisable" => unary(auth_disable),
-        "/etcdserverpb.Auth/AuthStatus" => unary(auth_status),
-        "/grpc.health.v1.Health/Check" => unary(health::check),
-        "/grpc.health.v1.Health/List" => unary(health::list),
-        "/grpc.health.v1.Health/Watch" => stream(health::watch),
-        "/v3lockpb.Lock/Lock" => unary(locks::lock),
-        "/v3lockpb.Lock/Unlock" => unary(locks::unlock),
-        "/v3electionpb.Election/Campaign" => unary(elections::campaign),
-        "/v3electionpb.Election/Proclaim" => unary(elections::proclaim),
-        "/v3electionpb.Election/Leader" => unary(elections::leader),
-        "/v3electionpb.Election/Observe" => stream(elections::observe),
-        "/v3electionpb.Election/Resign" => unary(elections::resign),
-    }
+        }
+    };
+}
+
+methods! {
+    "/etcdserverpb.KV/Range" => unary(kv::range),
+    "/etcdserverpb.KV/Put" => unary(kv::put),
+    "/etcdserverpb.KV/DeleteRange" => unary(kv::delete),
+    "/etcdserverpb.KV/Txn" => unary(kv::transaction),
+    "/etcdserverpb.KV/Compact" => unary(kv::compact),
+    "/etcdserverpb.Watch/Watch" => stream(watches::watch),
+    "/etcdserverpb.Lease/LeaseGrant" => unary(leases::grant),
+    "/etcdserverpb.Lease/LeaseRevoke" => unary(leases::revoke),
+    "/etcdserverpb.Lease/LeaseKeepAlive" => stream(leases::keep_alive),
+    "/etcdserverpb.Lease/LeaseTimeToLive" => unary(leases::time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases" => unary(leases::list),
+    "/etcdserverpb.Cluster/MemberList" => unary(cluster::members),
+    "/etcdserverpb.Cluster/MemberAdd" => unary(cluster::add),
+    "/etcdserverpb.Cluster/MemberRemove" => unary(cluster::remove),
+    "/etcdserverpb.Cluster/MemberUpdate" => unary(cluster::update),
+    "/etcdserverpb.Cluster/MemberPromote" => unary(cluster::promote),
+    "/etcdserverpb.Maintenance/Status" => unary(maintenance::status),
+    "/etcdserverpb.Maintenance/Alarm" => unary(alarms::alarm),
+    "/etcdserverpb.Maintenance/Defragment" => unary(maintenance::defragment),
+    "/etcdserverpb.Maintenance/Hash" => unary(maintenance::hash),
+    "/etcdserverpb.Maintenance/HashKV" => unary(maintenance::hash_kv),
+    "/etcdserverpb.Maintenance/Snapshot" => stream(maintenance::snapshot),
+    "/etcdserverpb.Maintenance/MoveLeader" => unary(maintenance::move_leader),
+    "/etcdserverpb.Auth/AuthDisable" => unary(auth_disable),
+    "/etcdserverpb.Auth/AuthStatus" => unary(auth_status),
+    "/grpc.health.v1.Health/Check" => unary(health::check),
+    "/grpc.health.v1.Health/List" => unary(health::list),
+    "/grpc.health.v1.Health/Watch" => stream(health::watch),
+    "/v3lockpb.Lock/Lock" => unary(locks::lock),
+    "/v3lockpb.Lock/Unlock" => unary(locks::unlock),
+    "/v3electionpb.Election/Campaign" => unary(elections::campaign),
+    "/v3electionpb.Election/Proclaim" => unary(elections::proclaim),
+    "/v3electionpb.Election/Leader" => unary(elections::leader),
+    "/v3electionpb.Election/Observe" => stream(elections::observe),
+    "/v3electionpb.Election/Resign" => unary(elections::resign),
 }
 
 /// The error for a method that is not served.

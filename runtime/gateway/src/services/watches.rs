@@ -34,12 +34,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The watch id that stands for all watches of a stream, or for none.
 const NO_WATCH: i64 = -1;
-/// Bytes of events that the member may send before the client has read them.
-const CREDIT_BYTES: u32 = 1 << 20;
-/// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by at most one event.
-const FRAGMENT_BYTES: usize = 1 << 20;
-/// How often a watch with `progress_notify` gets a notification while it has no events.
-const PROGRESS_INTERVAL: Span = Span::secs(5);
 /// How long to wait before a watch is opened again, or the current revision read again. The backoff of a watch doubles
 /// each time, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
@@ -57,6 +51,8 @@ struct StreamWatch {
     start_revision: Revision,
     /// Every event before this revision was sent.
     next_revision: Revision,
+    /// The client resumes the watch after this revision at the latest: the last one that it was told of.
+    reported_revision: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
     consumed_bytes: u32,
     /// If `next_revision` arrives in parts, the parts received so far. They are held back even if the client
@@ -188,6 +184,7 @@ impl WatchStream<'_> {
             payload: watch.to_bytes(),
             start_revision: start,
             next_revision: start,
+            reported_revision: Revision(start.0 - 1),
             consumed_bytes: 0,
             parts: Vec::new(),
             wants_progress: create.progress_notify,
@@ -199,7 +196,7 @@ impl WatchStream<'_> {
         self.open(id);
         self.add_to_progress_request(id);
         if create.progress_notify {
-            self.notify_at.get_or_insert(self.call.now() + PROGRESS_INTERVAL);
+            self.notify_at.get_or_insert(self.call.now() + self.call.limits().progress_interval);
         }
     }
 
@@ -223,7 +220,7 @@ impl WatchStream<'_> {
     /// Opens a watch at the member, from its next revision.
     fn open(&mut self, id: i64) {
         let watch = self.watches.get_mut(&id).expect("the watch exists");
-        let tag = self.call.watch(watch.payload.clone(), watch.next_revision, CREDIT_BYTES);
+        let tag = self.call.watch(watch.payload.clone(), watch.next_revision, self.call.limits().watch_credit_bytes);
         (watch.tag, watch.consumed_bytes) = (Some(tag), 0);
         self.id_by_tag.insert(tag, id);
     }
@@ -252,18 +249,19 @@ impl WatchStream<'_> {
             self.call.charge_memory(payload.len());
             watch.parts.push(payload.clone());
         }
-        if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.reply_max() {
-            let (revision, limit) = (watch.next_revision, self.call.reply_max() >> 20);
+        if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
+            let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
             let cancel_reason =
                 format!("the events of revision {revision} have more than {limit} MiB; watch it without prev_kv");
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
-        if next > watch.next_revision {
+        if next > watch.next_revision && !watch.parts.is_empty() {
+            watch.reported_revision = Revision(next.0 - 1);
             send_events(self.call, &base, &watch.take_parts(self.call), watch.wants_fragments).await;
         }
         (watch.next_revision, watch.backoff) = (next, RETRY_DELAY);
         watch.consumed_bytes += payload.len() as u32;
-        if watch.consumed_bytes >= CREDIT_BYTES / 2 {
+        if watch.consumed_bytes >= self.call.limits().watch_credit_bytes / 2 {
             self.call.add_credit(tag, std::mem::take(&mut watch.consumed_bytes));
         }
         let Some(progress_target) = watch.progress_target else { return };
@@ -274,6 +272,7 @@ impl WatchStream<'_> {
         }
         watch.progress_target = None;
         if std::mem::take(&mut watch.is_notification_due) && payload.is_empty() {
+            watch.reported_revision = Revision(next.0 - 1);
             self.call.send(&base).await;
         }
         if let Some(pending_progress) = &mut self.pending_progress {
@@ -338,7 +337,7 @@ impl WatchStream<'_> {
         if self.notify_at.is_some_and(|time| time <= now) {
             let revision = self.call.with_member(|member| member.status.revision);
             let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
-            self.notify_at = notified.peek().is_some().then_some(now + PROGRESS_INTERVAL);
+            self.notify_at = notified.peek().is_some().then_some(now + self.call.limits().progress_interval);
             for watch in notified.filter(|watch| !watch.starts_in_future(revision)) {
                 watch.is_notification_due = true;
                 watch.request_progress(self.call, revision);
@@ -374,8 +373,20 @@ impl WatchStream<'_> {
         }
     }
 
+    /// Answers the client's progress request once the progress of every watch is known.
+    ///
+    /// A client resumes all its watches after the revision of the answer. If one watch has already passed that
+    /// revision, it would get events again. So the watches that are behind are asked once more.
     async fn report_progress(&mut self) {
         if self.pending_progress.take_if(|pending_progress| pending_progress.is_empty()).is_none() {
+            return;
+        }
+        let reported = self.watches.values().map(|watch| watch.reported_revision).max().unwrap_or(Revision(0));
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.next_revision <= reported) {
+            watch.request_progress(self.call, reported);
+            self.pending_progress.get_or_insert_default().insert(*id);
+        }
+        if self.pending_progress.is_some() {
             return;
         }
         let reached = self.watches.values().map(|watch| Revision(watch.next_revision.0 - 1)).min();
@@ -411,7 +422,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
     for payload in payloads {
         for event in List::<Event<'_>>::new(payload).items() {
             let event = event_of(payload, &event);
-            if wants_fragments && size >= FRAGMENT_BYTES {
+            if wants_fragments && size >= call.limits().fragment_bytes {
                 call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
                 size = 0;
             }
