@@ -2,7 +2,7 @@
 //! fast.
 //!
 //! Opened with `#selftest`, the page shows all events, counts the elements it draws, zooms, filters and searches, and
-//! writes the results into its own DOM, which the browser then prints.
+//! writes the results into its own DOM. The browser then prints that DOM.
 //!
 //! This file is a test of the package `sim`, because only that package links the simulator.
 

@@ -132,7 +132,7 @@ fn etcdctl_mirrors_in_both_directions() {
     }
 }
 
-/// A command that runs a line from the documentation in a shell, in the directory of a cluster, without any `IOS_`
+/// A shell command that runs `line` from the documentation. It runs in the cluster's directory, without any `IOS_`
 /// variable.
 fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut shell = Command::new("sh");
@@ -198,8 +198,8 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let resumed = etcd.etcdctl(&["watch", "new", "--rev", &(ios_revision + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // A second export must not ask for another bump by Ios's full revision. Otherwise, after a restore, etcd's revision
-    // would soon exceed 2^53.
+    // etcd's revision has been bumped once, so a second export must ask for only a small bump. If each restore added
+    // Ios's whole revision again, etcd's revision would soon exceed 2^53.
     let second_export: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
     assert!(second_export["bump_revision"].as_u64().unwrap() < ios_revision / 100, "{second_export}");
 }

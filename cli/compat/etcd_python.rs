@@ -34,12 +34,12 @@ fn run_suite(suite: &str, skipped: &[&str], mut pytest: Command, location: &[&st
 
 const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o", "addopts="];
 
-/// etcd3gw, OpenStack's etcd client, speaks JSON, and its tests connect only to `localhost`. Two tests that watch for
-/// many seconds are skipped.
+/// etcd3gw, OpenStack's etcd client, speaks JSON, and its tests connect only to `localhost`. Two slow tests of watches
+/// are skipped.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     require_installation();
-    // One above the port that the test of loopback host names uses.
+    // The test of loopback host names uses the port just below this one.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];
@@ -53,7 +53,7 @@ fn the_tests_of_etcd3gw_pass() {
     run_suite("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
 }
 
-/// aetcd uses gRPC. Tests that watch or wait for many seconds are left out.
+/// aetcd uses gRPC. Slow tests of watches and locks are skipped.
 #[test]
 fn the_tests_of_aetcd_pass() {
     let directory = require_installation();

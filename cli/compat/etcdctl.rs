@@ -161,7 +161,7 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
     for line in lines.map(Result::unwrap) {
         // An event is three lines: what happened, the key, and the value.
         let Ok(number) = line.parse::<i32>() else { continue };
-        // An unanswered put is retried, so it may occur twice.
+        // An unanswered put is retried, so the same number may appear twice.
         assert!(number == last || number == last + 1, "{number} after {last}");
         last = number;
         if number == 39 {
@@ -237,13 +237,13 @@ fn clients_with_a_certificate_use_tls() {
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
-    // The leader notices the lost quorum only after a timeout.
+    // The leader is the one to survive, because it notices the lost quorum only after a timeout.
     let survivor = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);
     (0..3).filter(|id| *id != survivor).for_each(|id| cluster.kill(id));
     let ask = |arguments: &[&str]| etcdctl(&cluster, &[survivor], arguments);
-    // This command has no timeout.
+    // `lease list` has no timeout of its own, so poll for its exit instead of blocking.
     let mut list = Process(ask(&["lease", "list"]).spawn().unwrap());
     eventually("the leases are listed", || list.0.try_wait().unwrap().is_some());
     assert!(std::io::read_to_string(list.0.stdout.take().unwrap()).unwrap().contains(lease.trim()));

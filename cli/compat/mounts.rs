@@ -179,7 +179,7 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     unshare.arg(serve.get_program()).args(serve.get_args()).arg("--data").arg(cluster.data(0));
     let mut member = Process::start(unshare.stderr(File::create(cluster.root.path().join("n0.log")).unwrap()));
     eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
-    // Written in place, because the bind mount would not show a replacement file.
+    // Overwrite the file in place: if it were replaced, the bind mount would still show the old one.
     fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", unique_loopback_address())).unwrap();
     eventually("the member leads", || cluster.status(0).is_some_and(|status| status.leader.is_some()));
     assert_eq!(member.stop(Signal::TERM).0, Some(0));

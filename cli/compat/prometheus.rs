@@ -49,7 +49,7 @@ fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
 }
 
-/// Checks whether an alert fires after 65 minutes of these series, which have one sample per minute.
+/// Asserts that after 65 minutes `alert` is firing if and only if `fires` is true. `series` have one sample per minute.
 fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
     let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
     let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");
@@ -92,7 +92,7 @@ fn metrics_of_a_member() -> String {
     get(cluster.http_address(0), "/metrics").1
 }
 
-/// `cli/tests/program/conditions` shows that each condition sets its metric.
+/// This test sets each condition's metric by hand. `cli/tests/program/conditions` tests that a member sets it.
 #[test]
 fn each_alert_fires_only_while_its_condition_holds() {
     let page = metrics_of_a_member();

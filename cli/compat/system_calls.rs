@@ -1,4 +1,4 @@
-//! Members with failing or slow system calls or a wrong clock, injected by `strace` and `faketime`.
+//! Tests in which `strace` makes a member's system calls fail or wait, or `faketime` gives it a wrong clock.
 
 use crate::{
     fixture::{
@@ -64,7 +64,7 @@ fn starting_member_is_live_but_not_ready() {
     assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
     let (code, text) = get(http, "/readyz");
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
-    // The client address is bound after the HTTP address.
+    // Retry, because the member binds its client address later than its HTTP address.
     eventually("the member refuses native clients", || {
         ask_report(client, Span::secs(20)).unwrap_err().to_string() == "the member is still starting"
     });
@@ -126,7 +126,7 @@ fn doctor_finds_a_wrong_clock() {
     });
     let found = findings(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
-    // `faketime` leaves shared memory behind if it is killed.
+    // Stop the member gracefully: if it is killed, `faketime` leaves shared memory behind.
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);
 }

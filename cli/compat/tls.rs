@@ -124,8 +124,8 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 #[test]
 fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
-    // Two invalid issuers: an authority with the same name as the trusted one, and a certificate that is trusted but is
-    // not an authority.
+    // There are two invalid issuers. `false` is an untrusted CA with the same subject as the trusted one. `good` is
+    // trusted, but is not a CA.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
     member.issue_version_1("by-a-client", "good", 30);

@@ -1,4 +1,4 @@
-//! Finds the programs that `cli/compat/install` installs, and refers to that script if a program is missing.
+//! Finds the programs installed by `cli/compat/install`. If one is missing, the panic message names that script.
 
 use std::{
     env,

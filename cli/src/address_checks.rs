@@ -97,8 +97,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
     }
-    // Loopback is allowed for `etcd`, because etcd clients may run beside each member. It is also allowed for a host
-    // name, which may resolve to loopback on this machine only.
+    // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. It is also allowed for a
+    // host name, which other machines may resolve to a different address.
     if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
         return Ok(());
     }
@@ -114,7 +114,8 @@ fn is_loopback_everywhere(address: &str) -> bool {
     matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
 }
 
-/// A moved member listens at its new address only after a restart, so a closed port is acceptable.
+/// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
+/// existing member, which listens at its new address only after a restart.
 fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match ask(address, &ClientRequest::new(0, Body::Members), TIMEOUT) {
@@ -131,7 +132,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // A wrong-port error says what kind of port answered, by listing its configuration keys.
+            // A wrong-port error names the kind of port that answered by its keys in `ios.toml`, such as `peer`.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

@@ -2,11 +2,11 @@
 //!
 //! Under load a member's log grows until a snapshot replaces most of it. The freed memory is needed again within
 //! seconds. By default mimalloc returns part of it to the system in the meantime, and the system must clear each page
-//! before reuse. With 256 clients this took 5 % of the members' processor time. On virtual machines whose host provides
-//! memory on demand, getting a single page can take milliseconds, during which no client gets an answer.
+//! before reuse. With 256 clients this took 5 % of the members' processor time. A virtual machine may get its memory
+//! from the host on demand. A single page fault can then stall all clients for milliseconds.
 //!
-//! mimalloc checks the delay only during allocator calls. An idle member would therefore keep free memory forever, for
-//! example after a compaction, so a background thread triggers the purge.
+//! mimalloc purges (returns free memory to the system) only during allocator calls. An idle member would keep free
+//! memory forever, for example after a compaction, so a background thread triggers the purge.
 
 #![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
@@ -29,7 +29,7 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
-/// Returns memory of all threads to the system once it has been free for long enough. Never returns.
+/// Loops forever, and releases the memory of all threads to the system once it has been free for long enough.
 pub fn return_free_memory() {
     // SAFETY: any thread may call it, any number of times. Without this call, a thread that has not allocated collects
     // nothing.

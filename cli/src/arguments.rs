@@ -82,13 +82,14 @@ impl Arguments {
                 output::notice(error.to_string().trim_end());
                 std::process::exit(error.exit_code())
             }
-            // Help that could not be written, for example to a full disk, is an error.
+            // Even `--help` fails if its output cannot be written, for example because the disk is full.
             let code = if error.print().is_ok() { error.exit_code() } else { error.exit_code().max(1) };
             std::process::exit(code)
         })
     }
 
-    /// Parses a line whose first word is the program. `variables` are the names of the `IOS_` environment variables.
+    /// Parses a command line, including the program name. `variables` names the `IOS_` environment variables that are
+    /// set.
     pub fn parse_from(line: &[OsString], variables: &[String]) -> Result<Self, clap::Error> {
         let mut command = Self::command().mut_args(without_empty_variable);
         if let Some(why) = misspelt_variable(variables, &command) {
@@ -119,9 +120,9 @@ impl Arguments {
     }
 }
 
-/// The format that the last `--output` or `--json` option selects. `clap` does not report the order of options before
-/// and after a subcommand, so this searches the words. Before `--`, every word that starts with an option's name counts
-/// as that option.
+/// The format that the last `--output` or `--json` option selects. `clap` does not report the order of options
+/// across a subcommand, so this function scans the raw arguments up to `--`. Every argument that starts with an
+/// option's name counts as that option.
 fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_explicit = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_explicit("output"));

@@ -62,7 +62,7 @@ pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     newest.ok_or_else(|| CommandError::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
 }
 
-/// A client that can change the configuration of the cluster given on the command line.
+/// A client for configuration changes, connected to the cluster that the command line specifies.
 pub fn operator(global: &Global) -> Result<Operator, CommandError> {
     Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
 }

@@ -69,9 +69,9 @@ fn local_endpoints() -> Vec<String> {
     }
 }
 
-/// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs use these ports
-/// too, and must be left out: a client refuses to use a one-member cluster until it knows which cluster the other
-/// endpoints belong to.
+/// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen on
+/// these ports too. They must be left out, because a client uses a one-member cluster only after it has learned the
+/// cluster of every other endpoint.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
         |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
@@ -103,7 +103,7 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
     names::resolve(text).map_err(|error| invalid(error.to_string()))
 }
 
-/// A client with the read mode and timeout of the command line.
+/// A client that uses the read mode and the timeout given on the command line.
 pub struct Connection {
     pub client: Driver,
     options: ClientOptions,
@@ -115,7 +115,7 @@ pub struct Connection {
 }
 
 pub struct Answer {
-    /// The revision of the store at which the read was answered, or that the write created.
+    /// For a read, the revision that it saw. For a write, the revision that it created.
     pub revision: Revision,
     pub reply: Bytes,
 }

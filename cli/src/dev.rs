@@ -140,7 +140,7 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
     let program = own_path()?;
-    // Signal handlers are installed before anything needs cleanup.
+    // Signal handlers are installed first, so that Ctrl-C cannot leave the temporary directory behind.
     let stop = signals::stop_flag()?;
     let root = match &dev.data {
         Some(data) => {
@@ -184,8 +184,7 @@ fn run_cluster(
     supervise(members, stop)
 }
 
-/// Writes `ios.toml`. If the file exists, checks that it describes the same cluster, so that this cluster can be
-/// resumed.
+/// Writes `ios.toml`. If the file exists, it must describe the same cluster, which is then resumed.
 fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {
@@ -384,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_config_is_upgraded_and_foreign_config_is_refused() {
+    fn missing_etcd_ports_are_added_and_another_clusters_config_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ios.toml");
         let dev = |nodes: u8| {

@@ -1,8 +1,8 @@
 //! Diagnoses a cluster's problems from its members' reports, and suggests a next step for each.
 //!
-//! Each member evaluates most [conditions] locally, and [`remedies`] has the next step for each. The checks in this
-//! file compare members. Only the first match in [`ROOT_CAUSE_CHECKS`] is reported per member, because later ones are
-//! usually its consequences. All matches in [`INDEPENDENT_CHECKS`] are reported.
+//! Most problems are [conditions] that a member detects by itself; [`remedies`] has their next steps. The checks in
+//! this file compare members. Only the first match in [`ROOT_CAUSE_CHECKS`] is reported per member, because later ones
+//! are usually its consequences. All matches in [`INDEPENDENT_CHECKS`] are reported.
 
 mod addresses;
 mod advice;
@@ -161,7 +161,7 @@ fn problem(description: impl Into<String>, next_step: impl Into<Advice>) -> Opti
 }
 
 impl Subject<'_> {
-    /// The reports of all other members, with their indexes in the list.
+    /// The reports of all other members of any cluster, with their positions in `members`.
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
         let answered =
             self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
@@ -257,7 +257,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
         next.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
-        // The member's data directory cannot be inspected from here, so it might be lost.
+        // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
         next.text += &format!(" ({})", replace_inline(member, all));
     } else if let Some(started) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
         // A service that runs with `--init` formats an empty directory. If the member has served before, the other
@@ -274,8 +274,8 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let other =
         subject.more_common_report(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // This member may have displaced a member of the other cluster from its address. That cluster then knows the
-    // command that starts the displaced member.
+    // This member may be occupying the address of a member of the other cluster. If so, the other cluster's report has
+    // the command that starts the rightful member.
     let expected_launch = other
         .launches
         .get(&subject.status.node)
@@ -314,7 +314,7 @@ fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     problem(description, "this is a bug in Ios: keep copies of both data directories and report it")
 }
 
-/// Detects a deposed leader, or one of its followers, that has not learned of the new leader yet.
+/// Detects a member that has not learned of the new leader yet: the deposed leader, or one of its followers.
 fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
     let leader = leader_of(subject.members, subject.status.cluster?)?.status()?;
     if subject.status.view >= leader.view || subject.status.leader == Some(leader.node) {

@@ -37,7 +37,7 @@ pub enum Exit {
     Divergence = 12,
     /// A process of the user's command is still running after SIGKILL.
     StillRunning = 13,
-    /// The user's command cannot be started. This code and the next are the ones that shells use.
+    /// The user's command cannot be started. Shells use the same codes, 126 and 127.
     CannotRun = 126,
     CommandNotFound = 127,
 }
@@ -79,7 +79,7 @@ impl CommandError {
         Self::new(exit, error.to_string())
     }
 
-    /// The error for a member that had to stop.
+    /// The error for a member that stopped itself because of a fault.
     pub fn fenced(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,
@@ -108,8 +108,8 @@ impl CommandError {
         Self::new(exit, format!("not done: {why}"))
     }
 
-    /// Converts the error of a request that only prepares an operation, such as granting its lease. Even if the outcome
-    /// of that request is unknown, the operation itself was not done.
+    /// Converts the error of a request that only prepares an operation, such as the lease grant before a put. Even if
+    /// the outcome of that request is unknown, the operation itself was not done.
     pub fn into_preparation_error(self) -> Self {
         match self.exit {
             Exit::Unknown => Self::new(Exit::Unreachable, "not done: the cluster did not answer in time"),

@@ -22,8 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between two checks of `--wait`. Each check makes two commits.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The minimum timeout for a test commit, and for the last check of `--wait`. Without it, healthy members could fail a
-/// check just because little time was left.
+/// The minimum timeout for a test commit, and for the last check of `--wait`. Without this minimum, healthy members
+/// could fail a check just because little time was left.
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 
 /// With `wait`, repeats the health check until it passes or times out, and prints the last result.
@@ -105,8 +105,9 @@ impl ClusterHealth {
         }
     }
 
-    /// Waits until each healthy member has applied everything that the leader had committed, because an operator may
-    /// stop another member next. `wait` pauses, and returns false after the timeout.
+    /// Waits until each healthy member has applied the log up to the leader's reported commit index. This matters
+    /// because the operator may stop a member next, as in a rolling restart. `wait` pauses between polls, and returns
+    /// false after the timeout.
     fn wait_for_catch_up(
         &self,
         lines: &mut [HealthLine],
@@ -134,8 +135,8 @@ impl ClusterHealth {
     fn lines(&self) -> Vec<HealthLine> {
         let findings = diagnose(&self.members);
         let problem = |position| {
-            let mut wrong = findings.iter().filter(|finding| finding.is_current && finding.member == Some(position));
-            wrong.next().map(|finding| format!("{}; {}", finding.description, finding.advice()))
+            let mut current = findings.iter().filter(|finding| finding.is_current && finding.member == Some(position));
+            current.next().map(|finding| format!("{}; {}", finding.description, finding.advice()))
         };
         let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
             name: member.name(),
@@ -164,12 +165,14 @@ fn pause(time: Duration) {
 fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster)) = found else {
-        let all = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
+        let member_count = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
         let answered = statuses(members).count();
         if answered == 0 {
             return Err("no member answers from here, so the state of the cluster is unknown".to_owned());
         }
-        return Err(format!("nothing is committed: there is no leader, and {answered} of {all} members answer"));
+        return Err(format!(
+            "nothing is committed: there is no leader, and {answered} of {member_count} members answer"
+        ));
     };
     let failed = |why: String| format!("nothing is committed: {}, the leader, {why}", leader.name());
     let address = leader.endpoint.as_str();
@@ -178,7 +181,7 @@ fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> 
     match ask_member(cluster, address, &ClientRequest::new(0, Body::Register), timeout) {
         Ok(ClientResponse::Registered { session, .. }) => {
             let latency = clock.now().since(started);
-            // An error does not matter: the session expires.
+            // If closing fails, the session simply expires.
             let close = ClientRequest::new(0, Body::Close { session });
             let _ = ask_member(cluster, address, &close, timeout.min(Span::secs(1)));
             Ok(latency)
@@ -252,16 +255,20 @@ mod tests {
 
     #[test]
     fn a_member_is_healthy_only_once_it_has_caught_up() {
-        let at = |applied| member(1, |report| report.status.applied = Index(applied));
-        let health = ClusterHealth { members: vec![member(0, |_| ()), at(3)], commit: Ok(Span::millis(1)) };
+        let applied_up_to = |applied| member(1, |report| report.status.applied = Index(applied));
+        let health = ClusterHealth { members: vec![member(0, |_| ()), applied_up_to(3)], commit: Ok(Span::millis(1)) };
         let problem = |answers: Vec<PolledMember>| {
             let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
             health.wait_for_catch_up(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
             lines.into_iter().find_map(|line| line.problem)
         };
-        assert_eq!(problem(vec![at(9), at(10)]), None);
-        assert!(problem(vec![at(8), at(9)]).unwrap().starts_with("it has not caught up with index 10"));
-        assert!(problem(vec![at(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
+        assert_eq!(problem(vec![applied_up_to(9), applied_up_to(10)]), None);
+        assert!(
+            problem(vec![applied_up_to(8), applied_up_to(9)])
+                .unwrap()
+                .starts_with("it has not caught up with index 10")
+        );
+        assert!(problem(vec![applied_up_to(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
     }
 
     #[test]

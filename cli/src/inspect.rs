@@ -19,8 +19,8 @@ use iosdb_server::{Directory, ServerError};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 
-/// Files are read in chunks of this many bytes, because disks lose data page by page. This way, one unreadable page
-/// does not make its neighbours unreadable.
+/// Files are read in chunks of this many bytes, because disks lose data page by page. This way, a read error in one
+/// page does not affect its neighbours.
 const PAGE_BYTES: usize = 4096;
 
 pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
@@ -65,9 +65,9 @@ struct DataDirectory {
 struct FileSummary {
     id: FileId,
     bytes: u64,
-    /// The number of readable records.
+    /// The number of intact records.
     records: usize,
-    /// The number of corrupt records whose index is still known from their slot in the id table.
+    /// The number of corrupt records. A record counts only if its slot in the id table still gives its index.
     corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,

@@ -87,11 +87,11 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
         unreachable!("the caller has matched it")
     };
     let usage = |why| Err(CommandError::new(Exit::Usage, why));
-    let (first, mut after_prefix) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
+    let (first, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
     let keys = match (prefix.of(key.as_ref())?, end) {
         (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
         _ if *count_only => return usage("--count-only requires --prefix; see also: ios count, ios exists KEY"),
-        (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut after_prefix),
+        (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut prefix_end),
         (None, Some(end)) => Keys::Between(first, end.as_bytes()),
         (None, None) if *from_key => Keys::From(first),
         (None, None) if selection.limit.is_some() || selection.keys_only => {
@@ -308,7 +308,8 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     }
 }
 
-/// Whether a retried request was executed, but its results were too large for the session's reply cache.
+/// Whether the reply confirms that the request was executed, but has no results. This happens after a retry, if the
+/// results were too large for the session's reply cache.
 fn has_lost_results(reply: &[u8]) -> bool {
     matches!(Reply::decode(reply), Ok(Reply::Brief(BriefReply::Done { .. })))
 }
@@ -330,7 +331,7 @@ fn ask_until_results(
     }
 }
 
-/// The exit code, and a notice for stderr.
+/// The exit code for a result, and an optional notice for stderr.
 fn exit_and_notice(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<String>) {
     let is_create = matches!(command, KvCommand::Cas { absent: true, .. });
     match found {

@@ -19,9 +19,9 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
     let mut candidates: VecDeque<String> = endpoints(global)?.into();
     let cluster = find_cluster(candidates.make_contiguous(), global.timeout);
     let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
-    let (mut tried, mut errors) = (Vec::new(), Vec::new());
+    let (mut tried_endpoints, mut errors) = (Vec::new(), Vec::new());
     while let Some(endpoint) = candidates.pop_front() {
-        if tried.contains(&endpoint) {
+        if tried_endpoints.contains(&endpoint) {
             continue;
         }
         match ask_member(cluster, endpoint.as_str(), request, global.timeout) {
@@ -41,7 +41,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
                 return Err(CommandError::new(Exit::Unknown, why));
             }
         }
-        tried.push(endpoint);
+        tried_endpoints.push(endpoint);
     }
     Err(CommandError::new(Exit::Unreachable, format!("no leader was found; {}", errors.join("; "))))
 }

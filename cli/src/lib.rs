@@ -2,7 +2,8 @@
 //!
 //! Answers go to stdout, notices and errors to stderr. The exit code reports the outcome to scripts ([`exit::Exit`]).
 //!
-//! This crate is a library only so that `ios-chaos` can share the public modules. Applications use `iosdb-client`.
+//! This crate has a library target for one reason: `ios-chaos` uses its public modules. Applications use
+//! `iosdb-client`.
 
 mod address_checks;
 mod allocator;

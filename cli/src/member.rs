@@ -230,7 +230,7 @@ fn cannot_join(endpoint: &str, why: impl Display) -> CommandError {
     CommandError::new(Exit::Unreachable, format!("cannot join at {endpoint}: {why}"))
 }
 
-/// The roster of the cluster at the endpoint of `--join`.
+/// Fetches the cluster's roster from `endpoint`, the value of `--join`.
 pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> {
     let roster = Operator::connect([endpoint], timeout.into()).and_then(|mut operator| operator.roster());
     roster.map_err(|error| match error {

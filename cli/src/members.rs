@@ -26,7 +26,7 @@ const REPORT_TIMEOUT: Span = Span::secs(2);
 pub struct PolledMember {
     /// The member's client address, as `host:port`.
     pub endpoint: String,
-    /// The id of the member that answered, or else the id that other members associate with this address.
+    /// The member's id. If it did not answer, this is the id that other members associate with its address.
     pub node: Option<NodeId>,
     /// The member's report, or the reason why there is none.
     pub answer: Result<Report, String>,
@@ -43,7 +43,7 @@ pub struct PolledMember {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartInfo {
-    /// The description that the member sent when it started.
+    /// The member's own description of how it was started.
     pub launch: Launch,
     /// Whether it was started on this machine.
     pub is_local: bool,
@@ -53,8 +53,8 @@ pub struct StartInfo {
 
 impl StartInfo {
     fn of(launch: &Launch, endpoint: &str) -> Self {
-        // Two machines can have the same host name, so this also tries to bind the address, which works only if it is
-        // local.
+        // Comparing host names is not enough, because two machines can share one. So the member's IP address is bound
+        // as a test: only a local address can be bound.
         let has_local_address =
             names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_local = has_local_address && launch.machine == machine();
@@ -84,7 +84,7 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
         member.node = known.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
     }
-    // Drop unresponsive addresses of members that answered at another address.
+    // If a member answered at one address, its other, unresponsive addresses are dropped.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
     members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
     // After a membership change, the configuration file might still list the addresses of removed members.
@@ -118,8 +118,8 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Untried addresses of the members that have not answered. Some come from the configurations of other members. The
-/// rest come from the silent members themselves, because a member sends its address when it connects to a peer.
+/// Further addresses to try for the members that have not answered. The reports of the other members have two sources:
+/// their configurations, and the address that each member announces when it connects to a peer.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
@@ -203,7 +203,8 @@ pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&Polled
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
 
-/// The leader of the cluster to which most members belong; in a tie, the cluster of the first member wins.
+/// The leader. If the members belong to different clusters, the cluster with the most members counts; in a tie, that
+/// of the first member.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();

@@ -14,7 +14,8 @@ use std::{
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// How long the process waits for its last lines to be written before it exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Retry delay if another process has made the descriptor non-blocking.
+/// The delay before retrying a write that would block. This occurs only if another process has set `O_NONBLOCK` on
+/// the descriptor.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Stream> = OnceLock::new();
@@ -65,7 +66,7 @@ pub fn finish() {
     [stderr(), stdout()].into_iter().flatten().for_each(|stream| stream.finish(FLUSH_TIMEOUT));
 }
 
-/// Calls [`finish`] and exits. Any thread may do this.
+/// Calls [`finish`] and exits the process. Any thread may do this.
 pub fn exit(code: i32) -> ! {
     finish();
     std::process::exit(code)

@@ -48,9 +48,9 @@ pub struct Global {
 }
 
 impl Global {
-    /// The environment variables that tell a user's command which cluster to use. An option can override the cluster
-    /// set in the environment, and an `ios` call inside the command must then use the same cluster as this process.
-    /// An empty variable counts as unset.
+    /// The environment variables that select the cluster, to be set for a user's command. An `ios` call inside that
+    /// command must use the same cluster as this process, even if an option has overridden the inherited variables.
+    /// Returns nothing if neither variable is set. An empty variable counts as unset.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
@@ -166,7 +166,8 @@ pub fn span(text: &str) -> Result<Span, String> {
     }
 }
 
-/// Parses the time to live of a lease. The store would silently clamp an out-of-range value.
+/// Parses the time to live of a lease. An out-of-range value is refused here, because the store would silently clamp
+/// it.
 pub fn ttl(text: &str) -> Result<Span, String> {
     Some(span(text)?)
         .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))

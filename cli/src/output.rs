@@ -28,14 +28,14 @@ pub fn detect_terminals() {
     STDERR_IS_TERMINAL.get_or_init(|| io::stderr().is_terminal());
 }
 
-/// Whether a character controls a terminal, or the direction of the text after it.
+/// Whether a character is a control character, a Unicode line or paragraph separator, or a text direction control.
 pub fn is_unprintable(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes unprintable characters, except for those in `kept`, and bytes that are not UTF-8. The escapes are those of
-/// `$'...'` in a shell. Unprintable characters that can appear raw in JSON output get a `\u` escape, so that the JSON
-/// stays valid.
+/// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `kept` stay
+/// as they are. Some unprintable characters can appear unescaped in JSON output; these get a `\u` escape, so that the
+/// JSON stays valid.
 fn escaped(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

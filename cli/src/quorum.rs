@@ -1,4 +1,4 @@
-//! `ios quorum`: the properties of a quorum system for a number of members, or why it is unsafe.
+//! `ios quorum`: prints the properties of a quorum system with a given number of members, or why it is unsafe.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -37,7 +37,8 @@ pub fn run(global: &Global, arguments: &Quorum) -> Result<Exit, CommandError> {
 struct QuorumReport {
     spec: QuorumSpec,
     phases: [Phase; 2],
-    /// The share of batches that each member stores, per mille, if the leader uses all minimal phase 2 quorums in turn.
+    /// The share of batches that each member stores, per mille. This assumes that the leader rotates through all
+    /// minimal phase 2 quorums.
     load: Vec<(NodeId, usize)>,
 }
 

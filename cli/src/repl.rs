@@ -35,8 +35,8 @@ const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
-/// Runs until the input ends. With piped input, the exit code is the most severe one of any line. On a terminal it
-/// does not depend on the answers.
+/// Runs until the input ends. With piped input, the exit code is the most severe one of any line. On a terminal, the
+/// exit code does not depend on the answers.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
     let mut interpreter = Interpreter { global, connection, interrupts };
@@ -64,7 +64,7 @@ enum LineOutcome {
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
     fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
-        // Advice from Ios starts with the program name, and people paste it here, so a leading `ios` is ignored.
+        // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
         let (first, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
         let parsed = text::parse_line(input_line);

@@ -29,7 +29,8 @@ use std::{
 };
 
 /// The timeout of a graceful shutdown, in which the member transfers its leadership and finishes open requests. A
-/// shutdown exceeds this only if the disk hangs. Many service managers kill a process after 30 s.
+/// shutdown takes longer only if the disk hangs. The timeout is below the 30 s after which many service managers kill
+/// a process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
@@ -45,8 +46,8 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     Ok(Exit::Ok)
 }
 
-/// Runs `write`, a one-time write into a data directory. If root writes on behalf of another user, prints who owns the
-/// files.
+/// Calls `write` to change a data directory, for example to format it. If root does this on behalf of another user, a
+/// notice says who owns the files.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
@@ -94,7 +95,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
             warn_about_new_cluster(&file, id, &data);
         }
     } else if let Some(endpoint) = join.filter(|_| Directory::is_joining(&data)) {
-        // This disk's log may not contain the current addresses yet.
+        // The roster is fetched again, because this disk's log may not contain the members' current addresses yet.
         match member::roster_at(&endpoint, global.timeout) {
             Ok(roster) => file.add_members(id, &roster),
             Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
@@ -184,7 +185,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     error
 }
 
-/// Lines to append to the error of a process that runs as the wrong user for its data directory.
+/// Lines to append to the error if this process runs as the wrong user for the data directory.
 fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
     let data = quoted(&absolute_text(command.data)?);
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
@@ -208,8 +209,8 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
 
 /// An empty store with this member's quota.
 pub fn empty_store(file: &ClusterFile) -> Store {
-    let state = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
-    Store::new(Limits { quota_bytes: state, ..Limits::default() })
+    let quota_bytes = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
+    Store::new(Limits { quota_bytes, ..Limits::default() })
 }
 
 fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
@@ -277,7 +278,7 @@ pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
 /// Ends the whole process when any thread panics: a member must not keep running with only some of its threads.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
-        // The standard hook writes to stderr itself, and could block for ever.
+        // The default hook is not called, because it writes directly to stderr and could block for ever.
         let thread = std::thread::current().name().unwrap_or("unnamed").to_owned();
         notice(format_args!("thread '{thread}' {info}"));
         let trace = Backtrace::capture();
@@ -289,8 +290,8 @@ fn exit_on_panic() {
     }));
 }
 
-/// Shuts the member down gracefully. Exits immediately if the member has not started yet, or after the shutdown
-/// timeout.
+/// Shuts the member down gracefully, and forces an exit after [`SHUTDOWN_TIMEOUT`]. If the member has not started yet,
+/// exits immediately.
 fn stop(server: &OnceLock<Stopper>) {
     let Some(stopper) = server.get() else {
         tracing::info!("stopped before the member had started");

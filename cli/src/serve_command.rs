@@ -47,7 +47,7 @@ impl ServeCommand<'_> {
         for (flag, address) in flags {
             words.extend(address.as_ref().map(|address| format!("{flag} {}", quoted(address))));
         }
-        // `info` is the default.
+        // `--log info` is left out, because it is the default.
         words.extend(self.log.filter(|log| *log != "info").map(|log| format!("--log {}", quoted(log))));
         Some(words.join(" ")).filter(|command| !command.contains(char::is_control))
     }
@@ -59,7 +59,7 @@ impl ServeCommand<'_> {
         format!("{} init --id {}{config} --data {}", quoted(&program()), self.id.0, path(self.data))
     }
 
-    /// The description of this process that is sent to other members. `client` is the member's client address.
+    /// Describes this process for the other members. `client` is the member's client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
@@ -84,9 +84,9 @@ impl ServeCommand<'_> {
     }
 }
 
-/// Finds the systemd service that runs this member in the text of `/proc/self/cgroup`. Returns the `systemctl` command
-/// and the unit's name. A terminal or a CI runner can be a service too, so a service counts only if this is its main
-/// process or if its name contains the word `ios`.
+/// Finds the systemd service that runs this member. `cgroups` is the text of `/proc/self/cgroup`. Returns the
+/// `systemctl` command and the unit's name. A terminal or a CI runner can be a service too. So a service counts only if
+/// this member is its main process, or if its name contains the word `ios`.
 fn service(cgroups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
     let (parent_path, unit) =
         cgroups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;

@@ -11,7 +11,7 @@ pub fn machine() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// A command that shows the process that listens on a port of this machine.
+/// A command that shows which process listens on a local port.
 pub fn find_listener(port: u16) -> String {
     format!("ss -ltnp 'sport = :{port}'")
 }
@@ -43,7 +43,7 @@ pub fn is_service(start: &str) -> bool {
     start.starts_with("systemctl ")
 }
 
-/// Wraps `command` so that root runs it as another user. That user needs no entry in `/etc/passwd`.
+/// Wraps `command` so that root can run it as another user. That user needs no entry in `/etc/passwd`.
 pub fn as_user(Owner { user, group }: Owner, command: &str) -> String {
     format!("setpriv --reuid={user} --regid={group} --clear-groups env {command}")
 }

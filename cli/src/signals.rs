@@ -38,7 +38,7 @@ pub fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
-/// Calls `handler` on a thread of its own for each of these signals, except for those that are ignored.
+/// Starts a thread that calls `handler` whenever one of these signals arrives. Ignored signals stay ignored.
 pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
     LazyLock::force(&HAS_TERMINAL);
     let to_error = |error| CommandError::system("handle signals", error);
@@ -47,8 +47,8 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
     thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(to_error)
 }
 
-/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Otherwise SIGHUP
-/// means a service reload, which a process that waits for a lock has to survive.
+/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Without one,
+/// SIGHUP means a service reload, and a reload must not end the wait for a lock.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -66,8 +66,8 @@ pub fn exit_with_signal(signal: i32) -> ! {
     process::exit(128 + signal)
 }
 
-/// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because it
-/// never receives unhandled signals.
+/// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because the
+/// kernel does not deliver a signal to PID 1 unless it has a handler.
 pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_with_signal(signal)) } else { Ok(()) }
 }

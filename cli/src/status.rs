@@ -185,7 +185,7 @@ mod tests {
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
         "#]]
         .assert_eq(&report.table(NARROW_COLUMN_COUNT));
-        // The addresses and counters are as long as in a large cluster that has run for a long time.
+        // The table fits 80 columns even with the long addresses and large counters of a long-running cluster.
         let aged_member = |id| {
             let mut member = member(id, |report| {
                 report.status.view = View { round: 1234, node: NodeId(2) };

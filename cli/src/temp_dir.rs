@@ -1,5 +1,5 @@
-//! Creates temporary directories. An existing directory is never reused, so removing one at the end deletes no other
-//! data.
+//! Creates temporary directories. An existing directory is never reused, so removing a temporary directory never
+//! deletes unrelated data.
 
 use crate::exit::CommandError;
 use std::{

@@ -15,8 +15,8 @@ static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 pub struct TemporaryPath(PathBuf);
 
 impl TemporaryPath {
-    /// Creates `path` by calling `make`, which must fail if the path exists. Signals are not handled until `make` has
-    /// returned.
+    /// Creates `path` by calling `make`, which must fail if the path exists. If a signal arrives meanwhile, the cleanup
+    /// waits until `make` has returned.
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
         let mut paths = paths();
         if paths.is_none() {
@@ -56,7 +56,7 @@ fn remove(path: &Path) {
     }
 }
 
-/// Makes a command that runs as a service ignore reload signals. Call this before the first [`TemporaryPath`].
+/// Ignores reload signals, for commands that run as a service. Call this before the first [`TemporaryPath`].
 pub fn survive_reloads() -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;

@@ -107,8 +107,8 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// The read buffer for peers only. Payloads from peers stay in the log. In a buffer shared with clients, they would
-    /// keep the memory of client payloads allocated too.
+    /// The read buffer for peers only. Payloads from peers stay in the log and keep their buffer allocated. If clients
+    /// shared the buffer, their payloads would stay in memory too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,
@@ -219,8 +219,8 @@ impl<S: Service> EventLoop<S> {
         }
         self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
         self.clients.receive(now, self.poll.registry(), inputs);
-        // A sync may have ended during these reads. Handling its completion now lets the newly read requests join the
-        // next group commit at once.
+        // A sync may have ended during these reads. Handling its completion now lets the requests just received join
+        // the next group commit at once.
         while let Some((op, result)) = self.disk.next_completion(now) {
             inputs.push_back(Input::Disk { op, result });
         }
@@ -237,7 +237,7 @@ impl<S: Service> EventLoop<S> {
 
     /// Gives the client side the status of the node, if the client side is waiting for it.
     fn publish_status(&mut self, now: Time) {
-        // The first pass may find requests that need more detail, or leave responses to deliver.
+        // Two passes: the first may find requests that need a more detailed status, or leave responses undelivered.
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let (status, service) = (self.node.status(), self.node.service());

@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of elections that are remembered. With more of them, the exact number does not matter.
+/// At most this many recent elections are remembered. Beyond that, the exact count does not matter.
 const ELECTIONS_MAX: usize = 64;
 
 /// How often disk space and memory are read.
@@ -57,8 +57,8 @@ impl UsageSampler {
         let (shared_usage, data) = (latest.clone(), data.to_owned());
         let watch = move || {
             loop {
-                let now = Usage { disk: disk_usage(&data), memory: memory_usage() };
-                *shared_usage.lock().unwrap_or_else(PoisonError::into_inner) = now;
+                let sample = Usage { disk: disk_usage(&data), memory: memory_usage() };
+                *shared_usage.lock().unwrap_or_else(PoisonError::into_inner) = sample;
                 if stop_receiver.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
@@ -154,10 +154,11 @@ impl HostInfo {
     }
 }
 
-/// Warns if other members cannot reach this one because the name that they use resolves to a loopback `address` here.
-/// Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason to warn, so the
-/// names of the other members are resolved too. That may take long, so a thread does it. The thread also sets `found`,
-/// for the member's report.
+/// Warns if this member's own name has resolved to a loopback `address`, where other machines cannot reach it. Debian,
+/// for example, maps a machine's own name to 127.0.1.1.
+///
+/// There is no warning if the whole cluster runs on one machine. To detect that, a background thread resolves the names
+/// of the other members, which may take long. When it warns, it also stores `address` in `found` for the report.
 pub(crate) fn check_loopback(
     node: NodeId,
     address: SocketAddr,
@@ -209,8 +210,8 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
-/// Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. Counting thousands of entries would delay
-/// the event loop.
+/// The number of open files. Since Linux 6.2 it is the size of `/proc/self/fd`. That is tried first, because counting
+/// thousands of entries would delay the event loop.
 fn open_files() -> u64 {
     let directory = "/proc/self/fd";
     match fs::metadata(directory).map_or(0, |directory| directory.len()) {
@@ -245,9 +246,9 @@ fn memory_usage() -> Utilization {
 }
 
 /// The memory of the control group with the lowest limit, among `groups` and their ancestors. `groups` has the format
-/// of `/proc/self/cgroup`. A container may see its own group at `root`, whatever its path is.
+/// of `/proc/self/cgroup`. A container may see its own group at `root`, regardless of the path in `groups`.
 fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
-    let of_line = |line: &str| {
+    let memory_of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         // In cgroup v2 the list of controllers is empty. In cgroup v1 each controller has its own hierarchy.
         let (root, limit, used) = match controllers {
@@ -255,16 +256,16 @@ fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
             "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
             _ => return None,
         };
-        let of_group = |group: &Path| {
+        let memory_of = |group: &Path| {
             let read = |name| fs::read_to_string(root.join(group).join(name)).ok();
             Some(Utilization {
                 limit: read(limit)?.trim().parse().ok()?,
                 used: number_after(&read("memory.stat")?, used)?,
             })
         };
-        Path::new(group.trim_start_matches('/')).ancestors().filter_map(of_group).min_by_key(|memory| memory.limit)
+        Path::new(group.trim_start_matches('/')).ancestors().filter_map(memory_of).min_by_key(|memory| memory.limit)
     };
-    groups.lines().find_map(of_line)
+    groups.lines().find_map(memory_of_line)
 }
 
 /// The number after `name` in a text such as `/proc/meminfo`, which has a name and a number in each line.

@@ -5,7 +5,7 @@ use iosdb_core::{NodeId, Note, Span, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
-/// Number of lines of one kind that are logged before rate limiting begins. An election or a start causes a few such
+/// Rate limiting begins after this many log lines of one kind. An election or a start causes a few such
 /// lines at once.
 const LOG_BURST: u32 = 10;
 
@@ -76,7 +76,7 @@ kinds! {
     Admin "admin",
 }
 
-/// Warns if the node uses a shorter interval than its option `heartbeat`.
+/// Warns if the node sends heartbeats more often than its `heartbeat` option says.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(

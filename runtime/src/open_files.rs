@@ -5,7 +5,7 @@ use crate::clients::{ClientLimits, SURPLUS_MAX};
 /// Open files reserved for the data directory, links to peers, and tools that inspect the process.
 const RESERVED_FILES: usize = 256;
 
-/// The number of open files that the member needs with the maximum number of connections.
+/// The number of open files that the member needs when it has the maximum number of connections.
 pub(crate) fn needed(limits: ClientLimits) -> u64 {
     (limits.connections + SURPLUS_MAX + RESERVED_FILES) as u64
 }

@@ -28,7 +28,7 @@ pub(crate) enum Detail {
     Diagnostics,
 }
 
-/// The facts behind health checks and metrics.
+/// The data from which health checks and metrics are computed.
 #[derive(Clone, Debug)]
 pub(crate) struct Diagnostics {
     pub(crate) report: Report,

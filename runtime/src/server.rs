@@ -42,7 +42,7 @@ use std::{
     thread::JoinHandle,
 };
 
-/// The warning for an address that has no TLS and that other machines can reach.
+/// The warning for an address without TLS, if other machines can reach it.
 const UNENCRYPTED_WARNING: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
 
 /// The settings of one member.
@@ -83,7 +83,7 @@ pub struct ClientPorts {
     pub metrics: Option<String>,
     /// If these files are given, the `etcd` address accepts only TLS.
     pub tls: Option<TlsFiles>,
-    /// Additional addresses whose host names browsers may use for this member.
+    /// Additional addresses of this member. Requests from browsers may use their host names.
     pub aliases: Vec<String>,
 }
 
@@ -153,9 +153,9 @@ impl Stopper {
 }
 
 impl Server {
-    /// Starts a thread and opens the node on it. Waits until this member's own name can be resolved and its address
-    /// exists. During that time, and while the state is read, health checks report that the member is opening. Errors
-    /// after the start are only reported by [`Server::join`].
+    /// Starts a thread and opens the node on it. Waits until this member's own name resolves and its address
+    /// can be bound. During that time, and while the state is read, health checks report that the member is opening.
+    /// Errors after the start are only reported by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
         let (opened, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
@@ -283,8 +283,8 @@ fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metri
     Clients::new(limits, gateway, router, metrics)
 }
 
-/// Listens at the addresses that answer health checks from the start. `client` is bound last, because binding may have
-/// to wait until its name resolves.
+/// Starts the listeners that must answer health checks while the node opens. `client` is bound last, because binding
+/// may have to wait until its name resolves.
 fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<(), ListenError> {
     if let Some(address) = &ports.metrics {
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
@@ -374,8 +374,8 @@ pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Resul
     perform(&directory, None, journal::format(node, nonce, configuration))
 }
 
-/// Like [`format()`], for a disk that joins the running cluster with this roster. `configured` must specify the same
-/// application as that cluster.
+/// Like [`format()`], but for a member that joins a running cluster. `roster` describes that cluster, and `configured`
+/// must specify the same application.
 pub fn format_to_join(
     data: &Path,
     node: NodeId,

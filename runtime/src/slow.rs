@@ -1,4 +1,4 @@
-//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of them.
+//! The slow-request log line: how long requests took, which phase took longest, and who sent the first request.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |

@@ -70,7 +70,7 @@ fn count() -> Bytes {
     encode(&[Operation::count(Keys::ALL)]).unwrap()
 }
 
-/// The number of keys, and how many revisions had been written when they were counted.
+/// The number of keys, and the number of revisions written up to that count.
 fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };

@@ -75,7 +75,7 @@ impl Cluster {
             System::Floor => start_floor(&mut servers).await?,
         };
         let run_connection = |kind, clients, meter| target.run_connection(kind, clients, meter);
-        // A member may be running, or even be the leader, before it accepts clients.
+        // A member may not accept clients yet, even if it is already the leader.
         servers.wait_for(async || probe(run_connection).await.ok()).await?;
         fill(run_connection).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };

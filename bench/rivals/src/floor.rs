@@ -153,8 +153,8 @@ impl Clients {
             if number == LISTENER_TOKEN {
                 let (stream, _) = self.listener.accept()?;
                 stream.set_nodelay(true)?;
-                let number = epoll::EventData::new_u64(self.streams.len() as u64);
-                epoll::add(&self.epoll, &stream, number, epoll::EventFlags::IN)?;
+                let token = epoll::EventData::new_u64(self.streams.len() as u64);
+                epoll::add(&self.epoll, &stream, token, epoll::EventFlags::IN)?;
                 self.streams.push(Some(stream));
                 continue;
             }
@@ -179,7 +179,7 @@ impl Clients {
             self.answers.clear();
             requests.chunks(REQUEST_SIZE).for_each(|request| self.answers.extend(&request[..ANSWER_SIZE]));
             let stream = self.streams[*client].as_mut().expect("the sender of a request is still connected");
-            // A closed connection is detected at its next epoll event.
+            // Errors are ignored: a closed connection is detected at its next epoll event.
             let _ = stream.write_all(&self.answers);
         }
         Ok(())

@@ -17,7 +17,7 @@ pub struct Bench {
     pub etcd: [SocketAddr; 3],
 }
 
-/// Starts three members. Their configuration is the output of `ios config example` for a preset, with other addresses.
+/// Starts three members. They are configured by `ios config example` for `preset`, but listen on free addresses.
 pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
     let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
     let program = program.to_str().ok_or("the path of `ios` is not UTF-8")?.to_owned();

@@ -100,20 +100,20 @@ pub struct Meter(Arc<Mutex<MeterState>>);
 struct MeterState {
     /// Keys that are still to be written, in order. After these, keys are chosen at random until the run ends.
     keys_to_fill: std::ops::Range<u64>,
-    as_start: Instant,
+    starts_at: Instant,
     ends_at: Instant,
     latencies: Histogram<u64>,
     answer_count: u64,
 }
 
 impl Meter {
-    fn new(keys_to_fill: std::ops::Range<u64>, as_start: Instant, length: Duration) -> Self {
+    fn new(keys_to_fill: std::ops::Range<u64>, starts_at: Instant, length: Duration) -> Self {
         // From 100 ns to a minute, with three significant digits.
         let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds are valid");
         Self(Arc::new(Mutex::new(MeterState {
             keys_to_fill,
-            as_start,
-            ends_at: as_start + length,
+            starts_at,
+            ends_at: starts_at + length,
             latencies,
             answer_count: 0,
         })))
@@ -128,7 +128,7 @@ impl Meter {
     /// Records an answer.
     pub fn record_answer(&self, started_at: Instant, now: Instant) {
         let mut state = self.state();
-        let window = state.as_start..state.ends_at;
+        let window = state.starts_at..state.ends_at;
         if window.contains(&started_at) {
             state.latencies.saturating_record((now - started_at).as_nanos() as u64);
         }
@@ -164,16 +164,16 @@ pub async fn measure<P>(
 where
     P: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
-    let as_start = Instant::now() + WARM_UP;
-    let meter = Meter::new(0..0, as_start, length);
+    let starts_at = Instant::now() + WARM_UP;
+    let meter = Meter::new(0..0, starts_at, length);
     let mut connections = JoinSet::new();
     for number in 0..load.connections {
         let clients = load.clients / load.connections + u32::from(number < load.clients % load.connections);
         connections.spawn(run_connection(load.kind, clients, meter.clone()));
     }
-    sleep_until(as_start).await;
+    sleep_until(starts_at).await;
     let before = [servers.cpu_time_us()?, cpu_time_us("self")?];
-    sleep_until(as_start + length).await;
+    sleep_until(starts_at + length).await;
     let after = [servers.cpu_time_us()?, cpu_time_us("self")?];
     let join_all = async {
         while let Some(ended) = connections.join_next().await {

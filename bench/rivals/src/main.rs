@@ -24,7 +24,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 enum Command {
     /// Start all systems, measure them in turns, and print a table
     Compare(compare::Options),
-    /// Run one of the three processes of the floor, which only copy and sync every write
+    /// Run one process of the floor: a baseline of three processes that only copy and sync every write
     Floor {
         /// Address to listen on
         #[arg(long)]
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The servers are stopped on every exit path, because they are owned by the future that is dropped here.
+/// Runs the comparison until it ends or a signal arrives. Either way its future is dropped, which stops the servers.
 #[tokio::main(flavor = "current_thread")]
 async fn compare_until_interrupted(options: compare::Options) -> Result<(), BoxError> {
     let mut interrupt = signal(SignalKind::interrupt())?;

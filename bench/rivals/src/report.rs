@@ -67,7 +67,7 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
     text
 }
 
-/// A description of the rounds and the machine.
+/// The text below the table, which describes the rounds and the machine.
 pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
@@ -148,13 +148,18 @@ mod tests {
     #[test]
     fn ratios_are_computed_within_a_round() {
         let load: Load = "64".parse().unwrap();
-        let metrics =
-            |all| Metrics { per_second: all, p50_us: all, p99_us: all, servers_cpu_us: all, client_cpu_us: all };
-        let run = |round, system: &str, all| Run {
+        let metrics = |value| Metrics {
+            per_second: value,
+            p50_us: value,
+            p99_us: value,
+            servers_cpu_us: value,
+            client_cpu_us: value,
+        };
+        let run = |round, system: &str, value| Run {
             load,
             round,
             system: system.to_owned(),
-            metrics: metrics(all),
+            metrics: metrics(value),
             written_bytes: None,
         };
         let mut runs = vec![run(1, "a", 100.0), run(2, "a", 1000.0), run(3, "a", 200.0)];

@@ -16,7 +16,7 @@ pub enum System {
     ZooKeeper,
     /// A single Redis that syncs every write.
     Redis,
-    /// The processes of [`crate::floor`], which only copy and sync.
+    /// The baseline of [`crate::floor`]: three processes that only copy and sync every write.
     Floor,
 }
 

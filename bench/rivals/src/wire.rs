@@ -1,4 +1,4 @@
-//! A load generator for stores with short binary or text requests that are answered in order.
+//! A load generator for stores that have a simple binary or text protocol and answer requests in order.
 //!
 //! One task runs all clients of a connection, like the load generator of `ios bench`: answers that arrive together are
 //! read together, and the next requests of those clients are sent together.
@@ -146,7 +146,7 @@ mod opcode {
 const SESSION_TIMEOUT_MS: i32 = 20_000;
 
 impl ZooKeeper {
-    /// Appends a request. Its number is always 1, because answers come in order.
+    /// Appends a request. Its id (`xid`) is always 1: answers come in order, so they need no id to be matched.
     fn request(operation: i32, payload: &[&[u8]], out: &mut Vec<u8>) {
         let length = 8 + payload.iter().map(|part| part.len()).sum::<usize>();
         out.extend((length as i32).to_be_bytes());
@@ -157,8 +157,8 @@ impl ZooKeeper {
 
     /// The length of the first frame, or `None` if it is incomplete. Fails if the frame reports an error.
     fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        let number = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
-        let (Some(length), Some(error)) = (number(0), number(16)) else { return Ok(None) };
+        let i32_at = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
+        let (Some(length), Some(error)) = (i32_at(0), i32_at(16)) else { return Ok(None) };
         if error != 0 {
             return Err(format!("ZooKeeper answers with error {error}").into());
         }

@@ -6,7 +6,7 @@ use iosdb::options::span;
 use iosdb_core::Span;
 use std::path::PathBuf;
 
-/// The maximum duration of a run. It is limited because the history of the clients stays in memory until it is checked.
+/// The maximum duration of a run. The clients' history stays in memory until it is checked, so runs must be limited.
 const DURATION_MAX: Span = Span::secs(3600);
 
 #[derive(Args, Clone, Debug)]

@@ -1,8 +1,8 @@
 //! The rules for locks and leases. After a run, the clients' records are checked against the store's changes.
 //!
-//! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid, so these
-//! guarantees hold only while the clocks of the members run at the same rate. Timing checks skip records that overlap a
-//! clock fault. The rules for fencing tokens need no clock and always hold.
+//! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid. This is
+//! safe only while the members' clocks run at the same rate, so timing checks skip records that overlap a clock fault.
+//! The rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
 use iosdb_client::Change;
@@ -49,7 +49,7 @@ pub struct LeaseUse {
 pub struct LockAndLeaseRecords {
     pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
-    /// The number of writes that were sent after the lock was released and were refused.
+    /// The number of writes that were refused because their writer had already released the lock.
     pub refused_writes: u64,
 }
 
@@ -180,7 +180,7 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     Ok(())
 }
 
-/// Collects the changes to the keys of locks, leases and bursts, which the other clients' history omits.
+/// Collects the changes that the recorded history omits: those to the keys of locks, leases and bursts.
 pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
     let (mut left_out, mut keys) = (LeftOut::default(), BTreeSet::new());
     let is_left_out = |change: &&Change| {
@@ -190,7 +190,7 @@ pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();
         let existed = if exists { !keys.insert(&change.key) } else { keys.remove(&change.key) };
-        // An empty store is at revision 1, and histories begin at 0.
+        // Subtract 1, because an empty store is at revision 1 but a history begins at revision 0.
         left_out.add(change.revision.0 - 1, existed, exists);
     }
     left_out

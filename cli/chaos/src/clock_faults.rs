@@ -1,9 +1,9 @@
 //! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
 //!
 //! The leader determines log time, so the member whose clock will jump is first made the leader.
-//! After a jump forward, either log time jumps too, or the leader steps down at once, because the other members or its
-//! disk appear to have been silent for the length of the jump. After a jump back, log time stops for a while, because
-//! a node never lets its own time go back.
+//! After a jump forward, either log time jumps too, or the leader steps down at once. It steps down if the jump makes
+//! the other members or its disk appear to have been silent for too long. After a jump back, log time stops for a
+//! while, because a node never lets its own time go back.
 
 use crate::{
     outcome::{FaultOutcome, RunError, system_error},
@@ -105,7 +105,7 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
         Some(leader) if leader == id => true,
         Some(leader) => {
             let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
-            // The answer does not matter: the loop asks for the leader again.
+            // The answer is ignored: the next poll shows whether the transfer succeeded.
             let _ = ask(cluster.members.get(leader).client, &request, TRANSFER_TIMEOUT);
             false
         }

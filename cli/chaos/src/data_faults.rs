@@ -1,7 +1,7 @@
 //! Data faults: flipped bits, a deleted log file, an old copy of the directory, an empty directory.
 //!
-//! Only one member at a time is damaged, after a graceful stop, and it is repaired before the next member is damaged.
-//! The cluster does not promise to survive more damage than that.
+//! A member is stopped gracefully before its data is damaged, and is repaired before the next member is damaged.
+//! The cluster promises to survive only one damaged member at a time.
 
 use crate::{
     files::{copy_directory, list_directory},
@@ -107,7 +107,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 }
 
 /// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
-/// directory.
+/// original directory.
 ///
 /// The others recognise an old copy because they have seen a later incarnation of the same disk. So the member must
 /// start at least twice after the copy is made, and the others must not restart after that.
@@ -155,7 +155,7 @@ fn expect_usage_error(cluster: &mut TestCluster, id: u8, expected_text: &str) ->
     expect_exit(cluster, id, Exit::Usage, expected_text).map(drop)
 }
 
-/// Starts a member that the others must refuse, so that it exits. Returns its last log line.
+/// Starts a member, and expects it to exit because the others refuse its disk. Returns its last log line.
 fn expect_refusal(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<String, RunError> {
     expect_exit(cluster, id, Exit::Disk, expected_text)
 }

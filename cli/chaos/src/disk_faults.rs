@@ -67,7 +67,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let original = cluster.members.get(id).data.clone();
     let mount_point = cluster.members.root().join(format!("n{id}-small"));
-    // The log still grows a little until the member has stopped.
+    // Twice the free space, because the member's log keeps growing until the member has stopped.
     let disk = match SmallDisk::mount(&mount_point, directory_size(&original)? + 2 * FREE_BYTES) {
         Ok(disk) => disk,
         Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
@@ -180,8 +180,8 @@ impl Drop for Strace {
     }
 }
 
-/// The system calls and the errors injected into them. If an entry has a message, the member must log it and stop. The
-/// other errors may be temporary, so the member must wait until they clear.
+/// Each entry is a system call, the error injected into it, and an optional message. If there is a message, the member
+/// must log it and stop. The other errors may be temporary, so the member must wait until they clear.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),

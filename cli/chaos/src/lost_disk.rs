@@ -14,12 +14,12 @@ use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
 use std::fs;
 
-/// Shortest and longest time that the member is down. For one heartbeat interval after losing their link to a member,
-/// the others refuse a new disk for that member.
+/// Shortest and longest time that the member is down. It cannot return at once: the others refuse its new disk
+/// until one heartbeat interval after they lost their link to it.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
-/// the new disk is this member's voting disk.
+/// the member votes with its new disk.
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
@@ -58,9 +58,9 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Re
     agreed.ok_or_else(|| RunError::Violation(exit_error.expect("one of the two ended the wait").to_string()))
 }
 
-/// The voting disk of member `id`, as far as `member` knows; `None` if `member` does not answer.
-fn disk_of(member: &MemberProcess, id: u8) -> Option<DiskNonce> {
-    match ask(member.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
+/// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
+fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
+    match ask(observer.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,
     }

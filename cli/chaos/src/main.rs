@@ -5,12 +5,15 @@
 //!              |  |  |
 //!              relay              two links between each pair of members, one per direction, with separate conditions
 //! ```
-//! Faults come one at a time. After each fault, clients must get answers again and every member must catch up and
-//! repair its data, both within a timeout; only then does the next fault begin. So there is never more damage at once
-//! than the cluster promises to survive. A fault counts only if there is evidence that it really took effect. At the
-//! end all acknowledged writes must exist, all members must have the same state, the history of the clients must be
-//! linearizable, all watches must have received the same changes exactly once, and locks and leases must have kept
-//! their guarantees.
+//! Faults come one at a time. Within a timeout after each fault, clients must get answers again, and every member must
+//! catch up and repair its data. Only then does the next fault begin. So there is never more damage at once than the
+//! cluster promises to survive. A fault counts only if there is evidence that it really took effect.
+//!
+//! At the end:
+//! - All acknowledged writes must exist, and all members must have the same state.
+//! - The history of the clients must be linearizable.
+//! - All watches must have received the same changes exactly once.
+//! - Locks and leases must have kept their guarantees.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.

@@ -5,7 +5,7 @@ use iosdb::{exit::CommandError, own_path};
 use iosdb_harness::{Addresses, LocalCluster, configuration, unique_loopback_address};
 use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 
-/// A port without a listener.
+/// A port on which nothing listens.
 const CLOSED_PORT: u16 = 7999;
 
 /// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
@@ -22,8 +22,8 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
             match id.cmp(&other) {
                 Ordering::Greater => addresses.peer = relay.address(id, other),
                 Ordering::Equal => {}
-                // If a member knew the real address of a member with a higher id, it would connect directly and bypass
-                // the relay.
+                // Hide the real address of a member with a higher id. Otherwise this member would connect to it
+                // directly and bypass the relay.
                 Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
             }
         }

@@ -38,7 +38,7 @@ pub enum Fault {
     OldCopy,
     /// The directory of a member is missing, empty or newly formatted.
     EmptyDirectory,
-    /// The directory of a member is deleted, and an empty one replaces it as a voter.
+    /// The directory of a member is deleted, and the member rejoins as a voter with an empty one.
     LostDisk,
     /// The disk of a member is full.
     FullDisk,
@@ -83,7 +83,7 @@ impl Fault {
         SlowDisk,
     ];
 
-    /// Whether the fault only signals processes, and leaves their network and files alone.
+    /// Whether the fault only sends signals to processes, and leaves their network and files alone.
     pub fn is_process_fault(self) -> bool {
         matches!(self, Kill | KillAll | Pause | Stop)
     }

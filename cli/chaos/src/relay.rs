@@ -101,7 +101,7 @@ struct LinkState {
     conditions: LinkConditions,
     stats: LinkStats,
     rng: ChaCha8Rng,
-    /// The time at which the last admitted chunk finishes transmission at the limited bandwidth.
+    /// When the link will have finished sending its latest chunk at the limited bandwidth.
     busy_until: Time,
 }
 
@@ -156,7 +156,7 @@ impl Link {
         (now + delay + extra).max(previous_due)
     }
 
-    /// Waits until a chunk of `bytes` bytes can be forwarded or dropped, or its connection is closed.
+    /// Waits until a chunk of `bytes` bytes can be forwarded or dropped, or until its connection is closed.
     fn next_action(&self, clock: &mut Clock, due_time: Time, bytes: u64, is_closed: &AtomicBool) -> ChunkAction {
         let mut state = self.state();
         let mut counted_as_held = false;
@@ -202,7 +202,7 @@ struct PairProxy {
     listener: usize,
     /// The address that the dialer connects to.
     address: SocketAddr,
-    /// The real address of the listener.
+    /// The real address of the member `listener`.
     target: SocketAddr,
     /// From dialer to listener, and back.
     links: [Arc<Link>; 2],

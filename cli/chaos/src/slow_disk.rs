@@ -1,8 +1,10 @@
 //! Limits disk throughput without needing root: a preloaded library makes each file write wait for a rate limiter.
 //!
-//! The kernel's own limit needs root and a block device. `strace` delays all calls equally, whatever their size. So the
-//! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process. The file holds two
-//! 8-byte numbers: the limit in bytes per second, and the number of bytes written while a limit was set.
+//! The alternatives do not fit: the kernel's I/O throttling needs root and a block device, and `strace` delays all
+//! writes equally, whatever their size.
+//!
+//! The library, `slow_disk.c`, is compiled for each run. Each member shares a control file with this process. The file
+//! holds two 8-byte numbers: the limit in bytes per second, and the number of bytes written while a limit was set.
 
 use iosdb::{exit::CommandError, temp_dir};
 use std::{
@@ -24,8 +26,8 @@ pub struct SlowDisks {
 }
 
 impl SlowDisks {
-    /// Compiles the library into a new directory in `parent`, because members may still have the files of an earlier
-    /// call mapped. An error says which prerequisite is missing.
+    /// Compiles the library in a subdirectory of `parent`. Each call uses a new one, because members may still be
+    /// using the files from an earlier call. An error says which prerequisite is missing.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());

@@ -104,7 +104,7 @@ impl TestCluster {
         Err(RunError::Violation(format!("timed out after {timeout} waiting until {condition}")))
     }
 
-    /// Picks a member at random. With probability 1/2 the leader is picked directly, if there is one.
+    /// Picks a member at random. Half of the time it is the leader, if there is one; otherwise it is any member.
     pub fn pick_member(&mut self) -> u8 {
         let leader = self.members.leader().filter(|_| self.rng.random_bool(0.5));
         leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))
@@ -198,7 +198,7 @@ impl TestCluster {
             && !status.log_incomplete
     }
 
-    /// Waits until all members have the same state, after the clients have stopped; returns the hash of the state.
+    /// Waits until all members have the same state, and returns its hash. The clients must have stopped.
     pub fn await_agreement(&mut self) -> Result<u64, RunError> {
         let mut hash = 0;
         let condition = "all members have the same state after the last write";

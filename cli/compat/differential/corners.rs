@@ -1,5 +1,5 @@
-//! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. These cases
-//! trigger each difference that `docs/etcd.md` lists, whatever the seed.
+//! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. Whatever the
+//! seed, these cases trigger each difference listed in `docs/etcd.md`.
 
 use super::{
     Comparison, GRANT, PUT, RANGE, TXN, all_keys,
@@ -44,7 +44,8 @@ fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 impl Comparison {
-    /// Opens watch streams on keys that are never written. [`Comparison::end_idle_streams`] checks them later.
+    /// Starts watches on a key that stays unchanged until [`Comparison::end_idle_streams`] checks them. Returns their
+    /// streams.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
         self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS_REQUEST));
         for progress_notify in [false, true] {
@@ -100,7 +101,7 @@ impl Comparison {
             let request = LeaseGrantRequest { ttl, id: 0 };
             let mut granted = self.call::<LeaseGrantResponse>(GRANT, &request);
             for (granted, server) in granted.iter().flatten().zip(&mut self.servers) {
-                // A short lease may have expired already.
+                // Errors are ignored: a short lease may have expired already.
                 let _ =
                     server.call::<LeaseRevokeResponse>("Lease/LeaseRevoke", &[LeaseRevokeRequest { id: granted.id }]);
             }
@@ -128,7 +129,7 @@ impl Comparison {
         self.barrier();
     }
 
-    /// Sends a transaction that only one server accepts. It changes nothing.
+    /// Checks that exactly one of the two servers rejects `transaction`, which must not change any key.
     fn check_over_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
         let results = self.call::<TxnResponse>(TXN, transaction);
         let codes = results.map(|result| result.err().map(|error| error.code));

@@ -152,8 +152,8 @@ impl Generator {
         self.nested(2, is_read_only, &mut false)
     }
 
-    /// `has_deleted` is set after an open-ended delete. etcd crashes on a put that keeps the value or lease of a key
-    /// deleted that way.
+    /// `has_deleted` is set once the transaction has a delete with an open-ended range. Later puts then avoid
+    /// `ignore_value` and `ignore_lease`, which crash etcd if that delete has removed their key.
     fn nested(&mut self, depth: u32, is_read_only: bool, has_deleted: &mut bool) -> TxnRequest {
         let compare = (0..self.below(3)).map(|_| self.compare()).collect();
         let mut branch = |this: &mut Self| {

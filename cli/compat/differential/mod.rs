@@ -103,7 +103,7 @@ impl Comparison {
         );
     }
 
-    /// The responses of both servers to a stream of requests.
+    /// Sends `requests` to each server in one streaming call, and returns the responses of both.
     fn call_with_many<R: HasHeader>(
         &mut self,
         method: &str,
@@ -167,7 +167,8 @@ impl Comparison {
         self.assert_same(range, &results[0], &results[1]);
     }
 
-    /// Allows for a different order of keys that tie in a sorted range. Go's sort is stable only for up to 12 items.
+    /// Tolerates a different order among keys that compare equal in a sorted range. etcd uses Go's sort, which is
+    /// stable only for up to 12 items.
     fn align_ties(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
         let sort_key = |pair: &KeyValue| match range.sort_target() {
             SortTarget::Key => (0, pair.key.clone()),
@@ -189,7 +190,7 @@ impl Comparison {
         let mut results = self.call::<TxnResponse>(TXN, transaction);
         match &mut results {
             [Ok(ios), Ok(etcd)] => self.align_branch(transaction, ios, etcd),
-            // etcd validates all puts before any range.
+            // etcd validates all puts before any range request, so it may report a different error than Ios.
             [Err(ios), Err(etcd)] if ios.text.contains("required revision") && etcd.text.ends_with("not found") => {
                 self.record_difference("one of several errors");
                 *ios = etcd.clone();

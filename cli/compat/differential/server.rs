@@ -60,7 +60,8 @@ impl Server {
             self.socket.write_all(&output).unwrap();
         }
         match self.socket.read(&mut self.buffer) {
-            // With some seeds, such as 43, etcd (port 2379) exits with "range failed to find revision pair".
+            // If the port in this message is 2379, etcd may have crashed. With some seeds, such as 43, it exits with
+            // "range failed to find revision pair".
             Ok(0) => panic!("{:?} has closed the connection", self.socket.peer_addr()),
             Ok(length) => self.client.receive(&self.buffer[..length]),
             Err(error) => assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted), "{error}"),

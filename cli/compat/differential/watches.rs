@@ -122,7 +122,8 @@ impl Comparison {
             return;
         }
         self.watches.insert(created.watch_id);
-        // etcd reports no progress while a stream has a watch whose start revision is compacted or in the future.
+        // A watch whose start revision is compacted or far in the future is cancelled at once. As long as it is open,
+        // etcd reports no progress on its stream.
         let is_compacted = (1..self.generator.compacted_revision).contains(&start);
         if is_compacted {
             assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted_revision);
@@ -133,8 +134,8 @@ impl Comparison {
         self.start_revision_max = self.start_revision_max.max(start);
     }
 
-    /// Cancels a watch, which must have no events in flight. A request with an unknown id gets no answer; the next
-    /// barrier checks that.
+    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer, which
+    /// the next barrier verifies.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
@@ -145,7 +146,7 @@ impl Comparison {
 
     /// Waits until every watch has received all its events, and compares the events of both servers.
     pub fn barrier(&mut self) {
-        // A new revision distinguishes the awaited progress response from older ones.
+        // Create a new revision, so that the next progress response can be told apart from older ones.
         self.set("barrier", "", 0);
         while self.generator.revision < self.start_revision_max {
             self.set("barrier", "", 0);

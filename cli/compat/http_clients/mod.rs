@@ -13,7 +13,7 @@ use std::{
 };
 
 const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
-/// A watch of the key `a` from the first revision on. Its stream initially has two lines.
+/// A watch of the key `a` from the first revision on. The response streams two lines and then stays open.
 const WATCH_REQUEST: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
 /// Requests that change nothing, with their expected status codes.
 const READS: [(&str, &str, &str, u16); 11] = [

@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
 
-/// The process of one member. Dropping this value kills it. Changes to the paths take effect at the next start.
+/// The process of one member. Dropping this value kills the process. Changed paths apply from the next start.
 #[derive(Debug)]
 pub struct MemberProcess {
     pub id: u8,
@@ -55,7 +55,7 @@ impl MemberProcess {
         if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim())) }
     }
 
-    /// The command `ios serve` of this member, for callers that change it before [`MemberProcess::spawn`].
+    /// This member's `ios serve` command. Callers can adjust it and pass it to [`MemberProcess::spawn`].
     pub fn serve_command(&self) -> Command {
         let mut command = self.command("serve");
         command.arg("--until-eof");
@@ -130,7 +130,7 @@ impl MemberProcess {
         String::from_utf8_lossy(contents.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
-    /// The member's fatal error without the advice below it, or else the last line of its log.
+    /// The last log line that reports a fatal error, or the very last line if there is no such error.
     pub fn last_log_line(&self) -> String {
         let log = self.log();
         let error = log.lines().rfind(|line| line.starts_with("ios: "));
@@ -140,7 +140,7 @@ impl MemberProcess {
 
 impl Drop for MemberProcess {
     fn drop(&mut self) {
-        // A paused process would not notice the end of its input.
+        // `stop` would hang on a paused process, which cannot notice that its standard input was closed.
         self.kill();
     }
 }

@@ -1,7 +1,7 @@
 //! The spellings of `etcdctl` and `redis-cli`. A spelling with a clear meaning in Ios is translated before the command
 //! line is parsed. Any other gets an error that suggests the Ios alternative.
 //!
-//! A spelling that only renames a command or an option is an alias in its definition, and is not listed here.
+//! A mere synonym for a command or an option is not listed here: it is a `clap` alias.
 
 use clap::{
     Command,
@@ -16,7 +16,7 @@ use std::{
 /// Command patterns, each with its Ios equivalent. The first pattern that matches the start of a command wins.
 ///
 /// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word except an option, and is
-/// copied into the translation. `PREFIX*` matches a glob that stands for a prefix.
+/// copied into the translation. `PREFIX*` matches a glob whose only wildcard is a final `*`.
 const TRANSLATIONS: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("endpoint status", "status"),
@@ -53,8 +53,8 @@ const USE_ENDPOINTS: &str = "to select a member: ios --endpoints HOST:PORT COMMA
 const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
 
-/// Patterns of commands that Ios lacks, and what to do instead. A matching translation takes precedence if its pattern
-/// has at least as many words.
+/// Patterns of commands that Ios lacks, and what to do instead. If a translation matches too, the pattern with more
+/// words wins. In a tie, the translation wins.
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("alarm", "an alarm clears when its cause is gone. To see all problems and their remedies: ios doctor"),
@@ -101,12 +101,12 @@ const ADVICE: &[(&str, &str)] = &[
     ("bench overload", "that is ios-chaos overload: cargo run --release -p iosdb-chaos -- overload"),
 ];
 
-/// Each row has the commands that it applies to, an `etcdctl` option, and the Ios equivalent. `None` means that Ios
-/// behaves that way by default.
+/// Rows of (commands, `etcdctl` option, Ios equivalent). `None` drops the option, because Ios behaves that way by
+/// default.
 const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
-    // This is not a `clap` alias, because `clap` would then suggest it for words that are only data, such as
-    // `--content`.
+    // This is not a `clap` alias, because `clap` would then suggest it for a key or value that looks similar, such
+    // as `--content`.
     (ANY, "--consistency", Some("--read")),
     (ANY, "--consistency=l", Some("--read=leader")),
     (ANY, "--consistency=s", Some("--read=stale")),
@@ -115,7 +115,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     (ANY, "--debug", Some("--log=debug")),
 ];
 
-/// Each row has the commands that it applies to, options that those commands lack, and what to do instead.
+/// Rows of (commands, options that they lack, what to do instead).
 const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
@@ -253,7 +253,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     Ok(line.into_iter().filter_map(translate_option).chain(data).collect())
 }
 
-/// Adds advice to the error for a translated line, if the line seems to be meant for `etcdctl` or `redis-cli`.
+/// Adds advice to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.
 pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
     let mut tips = match error.get(ContextKind::Suggested) {

@@ -220,7 +220,7 @@ fn a_misspelt_environment_variable_is_refused() {
     };
     let error = error_for("IOS_ENDPOINT").unwrap();
     assert!(error.contains("unknown environment variable IOS_ENDPOINT; did you mean IOS_ENDPOINTS?"), "{error}");
-    // Kubernetes sets such variables for a service called `ios`, and our own deployments set some too.
+    // These must be accepted. Some are set by Kubernetes for a service called `ios`, and some by our own deployments.
     for name in ["IOS_ENDPOINTS", "IOS_NODE_MAX_BATCH", "IOS_SERVICE_HOST", "IOS_PORT", "IOS_PORT_8080_TCP", "IOS_ID"] {
         assert_eq!(error_for(name), None, "{name}");
     }

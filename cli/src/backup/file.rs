@@ -64,8 +64,8 @@ pub(super) fn read_head(path: &Path) -> Option<Head> {
 
 // ---- Series of backups.
 
-/// The name of a backup in a series: `path` with the date before its extension. `time` has the format of the time in
-/// [`Head`].
+/// The name of a backup in a series: `path` with the date before its extension. `time` is formatted like
+/// `2026-12-22T13:40:06Z`, as in [`Head`].
 pub fn dated_path(path: &Path, time: &str) -> PathBuf {
     let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
     let (stem, suffix) = name_parts(path);

@@ -1,7 +1,7 @@
 //! `ios backup` copies the state of a running cluster to a file; `ios restore` bootstraps a new cluster from it.
 //!
-//! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
-//! any linearizable read does, then asks a member that has reached that revision for a snapshot. It prefers followers,
+//! A backup holds every write that was acknowledged before the command began. The command gets the current revision by
+//! a linearizable read, then requests a snapshot from a member that has reached that revision. It prefers followers,
 //! to keep load off the leader. If the member fails during the copy, the command retries with another member, unless
 //! the target is a stream.
 
@@ -41,7 +41,8 @@ use target::{Target, Writer, remove_abandoned};
 
 /// Delay before the members are queried again.
 const RETRY_DELAY: Span = Span::millis(100);
-/// Maximum throttling delay after a block. A member retains its snapshot only while the client keeps reading.
+/// Maximum throttling delay after a block. It is short, because a member retains its snapshot only while the client
+/// keeps reading.
 const THROTTLE_MAX: Span = Span::millis(50);
 /// Retry delay after a failed backup in a series, capped by the interval of the series.
 const SERIES_RETRY_DELAY: Span = Span::secs(60);
@@ -85,7 +86,7 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
     let series = path;
     let path = &if is_series { dated_path(series, &utc(unix_ns())) } else { path.to_owned() };
     if is_series {
-        // A series writes only to names with a date, so a regular file under the undated name does no harm.
+        // Streams are refused. An existing file under the undated name is fine: a series never overwrites it.
         if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
             let message = "--every and --keep write files with a date in the name. Specify a file, not a stream";
             return Err(CommandError::new(Exit::Usage, message));
@@ -188,8 +189,8 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// Copies the snapshot of `source` to `target`. Uses the fresh writer in `unused_writer` if there is one, and
-/// otherwise opens the target again.
+/// Copies the snapshot of `source` to `target`. The first attempt takes the writer from `unused_writer`. Retries open
+/// the target again.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,

@@ -26,17 +26,17 @@ pub struct SnapshotCopy {
 }
 
 impl SnapshotCopy {
-    /// Waits until a member has a snapshot of everything up to `above`.
+    /// Connects to the member at `address`, and waits until it has a snapshot that covers `min_index`.
     pub fn begin(
         cluster: ClusterId,
         address: impl Into<Address>,
-        above: Index,
+        min_index: Index,
         timeout: Span,
     ) -> io::Result<SnapshotCopy> {
         let mut connection = DirectConnection::to_member(cluster, &address.into(), timeout)?;
         let mut last_written = None;
         loop {
-            match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above }))? {
+            match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index }))? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, timeout, snapshot: *snapshot, received_blocks: 0, checksum: 0 });
                 }
@@ -85,7 +85,7 @@ impl SnapshotCopy {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the caller has asked to wait, and nobody else does")]
+#[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
 fn wait_to_retry(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
     if connection.has_timed_out() {
         return Err(io::Error::new(io::ErrorKind::TimedOut, why));

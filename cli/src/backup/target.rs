@@ -17,8 +17,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes that are written between two syncs. A single sync of the whole file would stall the syncs of a member on the
-/// same disk.
+/// Bytes that are written between two syncs. Syncing the whole file at once would stall a member that uses the same
+/// disk.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 /// The longest chain of symbolic links that Linux follows.
 const LINKS_MAX: usize = 40;
@@ -117,7 +117,8 @@ impl Writer {
                 let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
                 let (temporary_file, file) =
                     TemporaryPath::create(name.into(), create).map_err(io_error("make", path))?;
-                // On a file system without locks, `remove_abandoned` cannot lock the file either, and removes nothing.
+                // The lock protects the file from `remove_abandoned`. A file system without locks is harmless:
+                // `remove_abandoned` then cannot lock the file either, and removes nothing.
                 if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
                     tracing::debug!(%error, "the unfinished backup is not locked");
                 }
@@ -162,15 +163,15 @@ impl Writer {
     }
 }
 
-/// Removes unfinished files that killed commands left behind for this backup or its series. A command that is still
-/// running holds a lock on its file, so that file is kept.
+/// Removes the `.part` files of `path` and its series that were left behind by killed processes. A running backup holds
+/// a lock on its file, so that file is kept.
 pub fn remove_abandoned(path: &Path) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {
             pid.parse::<u32>().is_ok() && (path.file_name() == Some(name.as_ref()) || is_in_series(path, name))
         })
     };
-    // If the directory cannot be read, writing the backup reports the error.
+    // An unreadable directory is ignored here. The error surfaces when the backup is written.
     for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
         if is_unfinished(&entry.file_name().to_string_lossy())
             && entry.file_type().is_ok_and(|kind| kind.is_file())

@@ -1,4 +1,4 @@
-//! Background load: watches and leases that a client on a separate thread holds during a measurement.
+//! Background load: a client on a separate thread holds watches and leases during a measurement.
 
 use super::report::histogram;
 use crate::exit::{CommandError, Exit};
@@ -143,11 +143,11 @@ impl Worker {
                 self.pending_writes.insert(operation);
             }
             let limit = if self.background.watched_writes_per_second.is_some() { write_at } else { refresh_at };
-            self.turn(limit.min(now + Span::millis(100)))?;
+            self.poll(limit.min(now + Span::millis(100)))?;
         }
         let end = self.driver.now() + Span::secs(2);
         while self.missing_events() > 0 && self.driver.now() < end {
-            self.turn(end)?;
+            self.poll(end)?;
         }
         let BackgroundLoad { watches, leases, .. } = self.background;
         Ok(BackgroundResult {
@@ -164,7 +164,7 @@ impl Worker {
     }
 
     /// Handles completions and watch events, waiting until `limit` at most.
-    fn turn(&mut self, limit: Time) -> Result<(), CommandError> {
+    fn poll(&mut self, limit: Time) -> Result<(), CommandError> {
         self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
         for Completion { operation, outcome, at, .. } in self.driver.completions().collect::<Vec<_>>() {

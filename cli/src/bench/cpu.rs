@@ -49,7 +49,7 @@ impl CpuTime {
 }
 
 impl Servers {
-    /// Finds the processes on this machine that serve `endpoints` or are other members of the same cluster.
+    /// Finds the local processes of all members of the cluster at `endpoints`.
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
         let cluster = find_cluster(endpoints, QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
@@ -130,7 +130,7 @@ fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode.parse().ok()?))
 }
 
-/// The process that holds each of these sockets.
+/// Maps each of these socket inodes to the id of the process that has it open.
 fn holders(sockets: &BTreeSet<u64>) -> BTreeMap<u64, u32> {
     let mut holders = BTreeMap::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -8,8 +8,8 @@
 //! every request due in that second, not only in the few that were in flight: there is no coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
-//! Throughput counts requests that succeed within the window. If the window has a fixed length, throughput includes
-//! requests that were due before the window; they make up for the requests that succeed after it.
+//! Throughput counts requests that succeed within the window. If the window has a fixed length, this includes requests
+//! that were due during the warm-up. They compensate for requests that are due in the window but succeed after it.
 
 use super::{
     cpu::{CpuTime, Servers},
@@ -81,9 +81,8 @@ pub fn run(
 
 /// Opens all sessions, and writes every key if the workload has reads.
 ///
-/// A client that only reads stays with the member that it first picked at random, as long as that member serves its
-/// reads. Its first write would move it to the leader. So for a workload without writes, a separate client writes the
-/// keys.
+/// For a read-only workload, a separate client writes the keys, because a write moves a client to the leader. A client
+/// that never writes stays with a random member, as long as that member serves its reads.
 fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
     let sessions = u64::from(plan.sessions().0);
     let mut driver = driver(plan)?;

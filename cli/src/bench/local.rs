@@ -1,4 +1,4 @@
-//! A temporary cluster, for benchmarks whose command line specifies no cluster.
+//! A temporary local cluster for `ios bench`, used if the command line specifies no cluster.
 
 use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::TemporaryPath};
 use iosdb_core::Span;

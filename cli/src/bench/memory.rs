@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-/// The resident memory in bytes of each process, by process id.
+/// Pairs of a process id and that process's resident memory in bytes.
 pub struct Baseline(Vec<(u32, u64)>);
 
 /// Reads the current memory of processes and resets their peaks. Processes that cannot be read are left out.
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peak_memory_counts_after_it_is_freed() {
+    fn growth_includes_memory_that_was_freed_again() {
         let baseline = take_baseline(&BTreeSet::from([std::process::id()]));
         drop(std::hint::black_box(vec![1u8; 64 << 20]));
         let increases = baseline.growth();

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | `disk`, `put` | synced writes; single puts, compared with synced writes | [`probe`] |
 //! | `run` | many clients at once, in a closed or an open loop | [`load`] |
-//! | `sweep` | the same for a range of client counts | this one |
+//! | `sweep` | the same for a range of client counts | this module |
 //!
 //! If the command line specifies no cluster, a temporary one is started ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are

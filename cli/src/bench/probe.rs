@@ -105,7 +105,7 @@ impl DiskProbe {
         Ok(probe)
     }
 
-    /// The mode that was actually used: the system may have refused the chosen one.
+    /// The label of the sync mode that was actually used. The system may have refused the requested one.
     fn name(&self) -> &'static str {
         match self.files.persistence() {
             Persistence::Dsync if self.requested_mode == Persistence::Direct => "write+fdatasync (O_DIRECT refused)",

@@ -9,7 +9,7 @@ use crate::{
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-/// The printed percentiles.
+/// The percentiles to print, each with its label.
 const QUANTILES: [(&str, f64); 5] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p999", 0.999), ("max", 1.0)];
 
 /// A histogram for durations from 100 ns to one minute, with a precision of 0.1 %.

@@ -1,4 +1,4 @@
-//! The request schedule of the load generator: the time of the next request in a closed and in an open loop.
+//! Decides when the load generator's next request is due, in a closed or an open loop.
 
 use super::load::Plan;
 use iosdb_core::{Span, Time};
@@ -9,7 +9,7 @@ pub enum Schedule {
     /// A closed loop. `idle_clients` holds the time of each idle client's next request, earliest first.
     Closed { idle_clients: VecDeque<Time>, interval: Span },
     /// An open loop. Request number i is due at `begin` + i / `rate`, with `rate` in requests per second. `next` is the
-    /// number of the next request, and `idle_clients` the number of idle clients.
+    /// sequence number of the next request. `idle_clients` counts the clients that can send one.
     Open { begin: Time, rate: u64, next: u64, idle_clients: u32 },
 }
 
@@ -54,7 +54,7 @@ impl Schedule {
         }
     }
 
-    /// Drops the requests that were due before `since` and not sent: they belong to the warm-up and must not delay the
+    /// Drops the unsent requests that were due before `since`: they belong to the warm-up and must not delay the
     /// measurement.
     pub fn skip_before(&mut self, since: Time) {
         if let Schedule::Open { begin, rate, next, .. } = self {

@@ -150,7 +150,7 @@ impl RequestGenerator {
         requests
     }
 
-    /// Returns whether the next request is a read, and its encoding.
+    /// Returns whether the next request is a read, and the encoded request.
     pub fn next_request(&mut self) -> (bool, Bytes) {
         let read = self.random_below(100) < self.reads;
         let key = self.random_below(self.keys);

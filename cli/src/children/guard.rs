@@ -31,10 +31,10 @@ use std::{
     thread,
 };
 
-/// How long the guard may take to notice that the machine was suspended.
+/// The guard wakes at least this often, to notice a deadline that passed while the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
-/// Processes that outlive the command get this long to exit on their own, capped by the grace period. A filter
-/// such as the one in `exec > >(tee log)` sees the end of its input only when the command has ended.
+/// Processes that outlive the command get this long to exit on their own, capped by the grace period. For example,
+/// `tee` in `exec > >(tee log)` sees the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
 /// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
 const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
@@ -72,8 +72,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     tree::adopt_orphans()?;
     // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. If it led its own group, a command of the form `setsid COMMAND`
-    // would fork and exit.
+    // The command stays in the guard's process group. The reason is `setsid COMMAND`: as a group leader, `setsid` would
+    // fork and exit at once.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
@@ -113,8 +113,8 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
 }
 
 impl Guard {
-    /// Returns when the command has exited, and so have its descendants unless the policy allows daemons. A `None`
-    /// event only wakes the guard.
+    /// Returns when the command and its descendants have exited. If the policy allows daemons, descendants may keep
+    /// running. A `None` event only wakes the guard.
     fn supervise(&mut self, events: &Receiver<Option<Request>>) {
         let mut linger_until = None;
         loop {
@@ -220,8 +220,8 @@ impl Guard {
     }
 }
 
-/// Sends the signals to all descendants. Errors are ignored: a process may have exited, and one that cannot be
-/// signalled is reported after SIGKILL.
+/// Sends the signals to all descendants. Errors are ignored, because a process may have exited. A process that cannot
+/// be signalled is reported later, when it survives SIGKILL.
 fn signal_all(signals: &[Signal]) {
     for Process { pid, .. } in tree::descendants(&[]) {
         signals.iter().for_each(|signal| _ = kill_process(pid, *signal));

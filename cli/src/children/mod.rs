@@ -7,7 +7,7 @@
 //! socket closes. The parent resumes the guard if it is suspended, and kills the remaining processes if the guard is
 //! killed. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
-//! The guard runs in its own session, without a terminal, so a command that asks for a password on `/dev/tty` gets an
+//! The guard runs in its own session (`setsid`), without a terminal, so a password prompt on `/dev/tty` fails with an
 //! error. In the parent's session, the command and the guard would be a background job, and the system would suspend
 //! both at such a prompt. Making them the foreground job is no solution, because Ctrl-Z would then suspend the guard
 //! too.
@@ -47,7 +47,7 @@ use std::{
 };
 use tree::Process;
 
-/// The maximum grace period between SIGTERM and SIGKILL, unless a deadline sets the times of both signals.
+/// The maximum grace period between SIGTERM and SIGKILL. It does not apply to a [`Deadline`], which has its own times.
 pub const GRACE_MAX: Span = Span::secs(10);
 
 /// The hidden subcommands that `ios` uses to start copies of itself.
@@ -79,8 +79,8 @@ pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Policy {
-    /// The grace period between SIGTERM and SIGKILL if the parent has exited, or if the command has left processes
-    /// behind.
+    /// The grace period between SIGTERM and SIGKILL. It applies when the guard's parent has exited, and to processes
+    /// that the command has left behind.
     pub grace: Span,
     /// Whether descendants may keep running after the command has exited on its own.
     pub allows_daemons: bool,
@@ -113,7 +113,7 @@ pub enum CommandEvent {
     Notice(String),
     /// These processes are still running after SIGKILL.
     Survivors(String),
-    /// The command has ended, and so have its descendants unless [`Policy::allows_daemons`].
+    /// The command has ended. So have its descendants, unless [`Policy::allows_daemons`] is set.
     Ended(CommandExit),
 }
 
@@ -169,7 +169,7 @@ impl Launcher {
         let mut guard = Command::new(program::own_path()?);
         guard.args(["guard", "--"]).args(&self.command).stdin(OwnedFd::from(guard_end));
         guard.envs(self.cluster_variables.iter().chain(environment).map(|(name, value)| (name, value)));
-        // A deployment may have deleted the working directory, and created it again.
+        // If the working directory was deleted and recreated, for example by a deployment, the new one is used.
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);
         }
@@ -202,7 +202,7 @@ impl GuardedCommand {
     }
 
     fn request(&self, request: &Request) {
-        // If the guard no longer reads, it has terminated the command or is killing it.
+        // Errors are ignored: a guard that no longer reads has already terminated the command, or is killing it.
         let _ = write_message(&self.socket, request);
     }
 }
@@ -239,8 +239,8 @@ fn read_messages<T: DeserializeOwned>(socket: UnixStream) -> impl Iterator<Item 
     BufReader::new(socket).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok())
 }
 
-/// Forwards the guard's events until the guard exits. If the guard was killed, kills all descendants except the
-/// `spared` ones.
+/// Forwards the guard's events until the guard exits. If the guard was killed, kills all descendants of this process
+/// except those in `spared`. If `spared` is `None`, nothing is killed.
 fn supervise(
     guard: Pid,
     socket: UnixStream,

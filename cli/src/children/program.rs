@@ -30,8 +30,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
     Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
-/// Builds a command that runs `program`. The program receives `signal` when the thread that started it ends, even if
-/// that thread is killed by SIGKILL.
+/// Builds a command that runs `program`. The program receives `signal` when its parent thread ends, even by
+/// SIGKILL.
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
 /// program is started through `ios tie`, which requests the signal.
@@ -53,7 +53,8 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Otherwise a client that waits for a lock would find out only at failover.
+/// Fails if a program cannot be run. Without this early check, a standby that waits for a lock would find out only at
+/// failover.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],

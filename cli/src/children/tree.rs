@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fs, thread, time::Duration};
 const KILL_TIMEOUT: Span = Span::secs(2);
 /// The pause between two rounds of SIGKILL.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
-/// The pause between rounds after [`KILL_TIMEOUT`].
+/// The longer pause that is used once [`KILL_TIMEOUT`] has passed.
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(200);
 /// A message lists at most this many processes.
 const LISTED_PROCESSES_MAX: usize = 5;

@@ -21,7 +21,7 @@ use std::{
     sync::mpsc::{Receiver, Sender},
 };
 
-/// The exit code if the command was interrupted because its lock was lost, or about to be.
+/// The exit code if the command was interrupted because its lock was lost or was about to expire.
 const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
@@ -38,7 +38,7 @@ struct Holder<'a> {
     events: Receiver<ClaimEvent>,
     clock: Clock,
     started_at: Time,
-    /// The latest report that says the claim is held.
+    /// The details from the latest report that the claim is held.
     holding: Option<Holding>,
     /// The key directly ahead of this claim's key in the queue.
     predecessor: Option<Vec<u8>>,
@@ -74,7 +74,8 @@ pub fn run(
         last_error,
     };
     holder.enqueue()?;
-    // The `--once-per` period, and the lease that the claim had when the period began.
+    // The `--once-per` period, paired with the claim's lease. A different lease means that the claim was lost and
+    // acquired again, so the period must begin again.
     let mut period = None;
     let holding = loop {
         let holding = match holder.acquire()? {
@@ -82,7 +83,7 @@ pub fn run(
             Err(signal) => return Ok(128 + signal),
         };
         match once_per.filter(|_| period.as_ref().is_none_or(|(_, lease)| *lease != holding.lease)) {
-            // Beginning a period takes time, so the claim is checked again.
+            // `Period::begin` waits for the cluster, so the loop checks afterwards that the claim is still held.
             Some(length) => period = Some((Period::begin(store, &holder.target.name, length)?, holding.lease)),
             None => break holding,
         }
@@ -134,8 +135,8 @@ impl Holder<'_> {
                 // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started_at + wait,
-                // Only the cluster can say whether the lock is taken. So its answer is awaited for the full request
-                // timeout, even if `--wait` is shorter.
+                // It is not yet known whether another client holds the lock. The cluster gets the full request timeout
+                // to answer, even if `--wait` is shorter.
                 (None, None) => self.started_at + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, wait_deadline.min(check_at))) {

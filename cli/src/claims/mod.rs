@@ -65,7 +65,7 @@ fn hold(global: &Global, target: Target, run: &RunOptions, once_per: Option<Span
     })
 }
 
-/// Runs `body`, releases what the client still holds, and exits with the code that `body` has returned.
+/// Runs `body`, closes the client to release its claims, and exits with the code that `body` has returned.
 fn with_store(
     global: &Global,
     close_timeout: Span,
@@ -115,7 +115,7 @@ fn describe_holder(run: &RunOptions) -> String {
     .to_string()
 }
 
-/// Another client's value, truncated and without control characters, for use in a message.
+/// Makes a stored value safe to print: truncates it and replaces control characters.
 fn printable(value: &[u8]) -> String {
     String::from_utf8_lossy(value).chars().take(SHOWN_CHARS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
@@ -126,12 +126,12 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
     store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
     let mut clock = Clock::default();
     let limit = clock.now() + global.timeout;
-    let (mut is_known, mut last_error) = (false, "no member answered in time".to_owned());
+    let (mut has_first_answer, mut last_error) = (false, "no member answered in time".to_owned());
     loop {
         let now = clock.now();
-        let report = match reports.recv_timeout(until(now, if is_known { now + CLUSTER_CHECK_INTERVAL } else { limit }))
-        {
-            Err(RecvTimeoutError::Timeout) if is_known => {
+        let wake_at = if has_first_answer { now + CLUSTER_CHECK_INTERVAL } else { limit };
+        let report = match reports.recv_timeout(until(now, wake_at)) {
+            Err(RecvTimeoutError::Timeout) if has_first_answer => {
                 check_cluster(&store)?;
                 continue;
             }
@@ -147,7 +147,7 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
             Some(_) => continue,
             None => return Err(CommandError::new(Exit::Unreachable, last_error)),
         };
-        is_known = true;
+        has_first_answer = true;
         if !watch {
             return Ok(exit);
         }

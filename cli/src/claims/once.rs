@@ -1,6 +1,6 @@
-//! `ios lock --once-per`: a key records the last successful run, and a lease deletes it when the period is over.
+//! `ios lock --once-per`: a key records the last successful run. Its lease expires when the period is over.
 //!
-//! So the cluster measures the period, and the clocks of the hosts do not matter. The key is read and written while the
+//! The cluster thus measures the period, and the hosts' clocks do not matter. The key is read and written while the
 //! lock is held. The lease is granted before the run, so that the length of a run does not delay the next one.
 
 use super::requests::grant;
@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The key prefix for records of successful runs. Under `NAME/`, a record would count as a lock holder.
+/// The key prefix for records of successful runs. Under the lock's prefix `NAME/`, a record would count as a holder.
 const PREFIX: &[u8] = b".ios/once-per/";
 /// A period ends early by 10% of its length, capped at this value.
 const TOLERANCE_MAX: Span = Span::secs(600);
@@ -27,7 +27,7 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
-        // The record's age is checked, because a run with a longer `--once-per` may have written the record.
+        // A record can outlive this period if it was written with a longer `--once-per`, so its age is checked too.
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
@@ -41,7 +41,7 @@ impl Period {
         Ok(Self { key, lease: grant(store, ttl(length))? })
     }
 
-    /// Records a successful run. `holder` describes its process.
+    /// Records a successful run. `holder` describes the process that held the lock.
     pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), CommandError> {
         match store.put_with_lease(&self.key, holder, self.lease).map_err(CommandError::from) {
             Ok(_) => Ok(()),

@@ -138,9 +138,8 @@ impl Registration<'_> {
             }
         };
         let key = self.key.escape_ascii();
-        // With a new lease, the key is overwritten, even if it is left over from a crashed run. After that first write,
-        // another client's later write is left in place; otherwise two registrations would overwrite each other
-        // forever.
+        // The first write with a new lease overwrites the key, which may be left over from a crashed run. Later
+        // renewals do not overwrite another client's value, or two registrations would overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {

@@ -1,4 +1,4 @@
-//! Requests that several commands make, and the exit codes for their errors.
+//! Store requests shared by the claim commands, and the mapping from store errors to exit codes.
 
 use crate::exit::{CommandError, Exit};
 use iosdb_client::{BriefReply, ExecutionError, LeaseId, Store, StoreError};

@@ -351,11 +351,11 @@ mod tests {
     fn unsafe_settings_and_exposed_addresses_cause_warnings() {
         let warning_count = |text: &str| {
             let member = "[[member]]\nid = 0\npeer = \"127.0.0.1:1\"\nclient = \"CLIENT:2\"\n";
-            let client = if text.contains("wide") { "10.0.0.1" } else { "127.0.0.1" };
-            let text = format!("{}\n{}", text.replace("wide", ""), member.replace("CLIENT", client));
+            let client = if text.contains("exposed") { "10.0.0.1" } else { "127.0.0.1" };
+            let text = format!("{}\n{}", text.replace("exposed", ""), member.replace("CLIENT", client));
             warnings(&ClusterFile::parse("ios.toml", &text).unwrap()).len()
         };
-        assert_eq!((warning_count(""), warning_count("wide")), (0, 1));
+        assert_eq!((warning_count(""), warning_count("exposed")), (0, 1));
         assert_eq!(
             (warning_count("[unsafe]\nforget = true"), warning_count("[unsafe]\npersistence = \"none\"")),
             (1, 1)

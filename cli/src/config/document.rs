@@ -17,7 +17,7 @@ use toml::{
 /// An error in a configuration file or in an environment variable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// The name of the file or of the variable.
+    /// The name of the file, or of the environment variable.
     pub file: String,
     /// The line, from 1; `None` if the error concerns no particular line.
     pub line: Option<usize>,
@@ -119,7 +119,7 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
                 }
-                // A member has no defaults: every key that is not optional is required.
+                // Keys of `[[member]]` have no defaults. `write` returns `None` for an optional key that is not set.
                 (None, None) if section == "member" && (setting.write)(draft).is_some() => {
                     let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
                     return Err(self.error_at(table_line, message));
@@ -164,8 +164,8 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// An error that points to the line or variable of the first of `keys` that was set explicitly. `keys` have the
-    /// form `key` or `section.key`.
+    /// An error located at the line or variable that sets one of `keys`. The first explicitly set key is used. Each
+    /// has the form `key` or `section.key`.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
         let given = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {

@@ -121,7 +121,7 @@ fn split_key_value(text: &str) -> Result<(&str, Option<String>), String> {
     }
 }
 
-/// The value after an equals sign, without quotes and comments.
+/// Parses the text after `=`, and removes quotes and comments.
 fn parse_value(text: &str) -> Result<String, String> {
     let mut value = String::new();
     // The length of the value without trailing whitespace. Quoted whitespace is kept.

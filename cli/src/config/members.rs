@@ -18,7 +18,7 @@ pub struct MemberConfig {
     pub listen: Listen,
 }
 
-/// The listen addresses of a member, each as `host:port`. Where one is `None`, the member listens on the
+/// The listen addresses of a member, each as `host:port`. If a field is `None`, the member listens on the
 /// corresponding advertised address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listen {

@@ -1,7 +1,7 @@
 //! The configuration file, `ios.toml`: one file for all members of a cluster. [`settings`] is the table of its keys.
 //!
-//! Environment variables override the file, except for the keys of members: `IOS_NODE_MAX_BATCH=64` means
-//! `max_batch = 64` in `[node]`. Settings of `[cluster]` must still be the same for all members.
+//! Environment variables override the file: `IOS_NODE_MAX_BATCH=64` means `max_batch = 64` in `[node]`. Keys of
+//! `[[member]]` cannot be overridden. Settings of `[cluster]` must still be the same for all members.
 //!
 //! A configuration file of the Go prototype is refused, and the error shows the command that converts it. See
 //! [`prototype`].
@@ -41,7 +41,7 @@ pub struct ClusterFile {
     /// The per-member settings, except for durability and client limits.
     pub options: Options,
     pub persistence: Persistence,
-    /// Limits of one member for all its clients together.
+    /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
     /// The storage quota in bytes. `None` means a quarter of the memory limit.
     pub max_state_bytes: Option<u64>,
@@ -109,8 +109,8 @@ impl ClusterFile {
         Self::parse_with("built-in", &single_member_file(), &variables())
     }
 
-    /// Validates a file. Returns the number of members, and the file's text with the members removed. `replace` is
-    /// removed too, because the text is for a new cluster whose members start with `--init`.
+    /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. `replace` is
+    /// removed too: the text is for a new cluster, and `replace = "auto"` would refuse `--init`.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -127,7 +127,7 @@ impl ClusterFile {
         Ok(Self::parse_with(file, text, &[])?.0)
     }
 
-    /// Like [`Self::parse`], with `variables` of the environment, which override the text.
+    /// Like [`Self::parse`], but the environment variables in `variables` override the text.
     fn parse_with(
         file: &str,
         text: &str,
@@ -233,8 +233,8 @@ fn variables() -> Vec<(String, String)> {
     ours.filter(|(name, _)| name.starts_with("IOS_")).collect()
 }
 
-/// The environment variables that a member also needs at its next start. Those of `[unsafe]` are left out, so that a
-/// pasted command does not set them again unnoticed.
+/// The environment variables to include in a member's restart command. Those of `[unsafe]` are left out, so that an
+/// operator who pastes the command does not set them by accident.
 pub fn persistent_variables() -> Vec<(String, String)> {
     let lasting = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
     variables().into_iter().filter(|(name, _)| lasting.clone().any(|setting| setting.variable() == *name)).collect()

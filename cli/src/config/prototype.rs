@@ -16,8 +16,8 @@
 //! | `PersistenceMode` none; fsync or dsync, osync, direct | `[unsafe] persistence` none; `[journal] persistence` dsync, odsync, direct |
 //!
 //! Older files have the keys of `[algorithm]` and `[performance]` in `[options]`, and `ParticipantResponse` instead of
-//! `ParticipantHandle`. Files of clients have `[servers]` too; most of their `[parameters]` have no equivalent and
-//! become comments. Settings that cannot be converted are errors.
+//! `ParticipantHandle`. Client configuration files have `[servers]` too. Most of their `[parameters]` have no
+//! equivalent and become comments. Settings that cannot be converted are errors.
 
 use super::{
     ClusterFile, ConfigError,
@@ -61,8 +61,8 @@ pub fn convert(file: &str, text: &str) -> Result<String, ConfigError> {
     }
 }
 
-/// The error for a command that accepts only `ios.toml`: it shows the command that converts the file, or the reason why
-/// the file cannot be converted.
+/// The error for an INI file that was given in place of `ios.toml`. It shows how to convert the file, or why the file
+/// cannot be converted.
 pub fn refusal(file: &str, text: &str) -> ConfigError {
     let Err(error) = convert(file, text) else {
         let command = format!("{} config convert {} ios.toml", shell_commands::program(), shell_commands::quoted(file));
@@ -321,7 +321,7 @@ mod tests {
         ClusterFile::parse("ios.toml", &convert("server.conf", text).unwrap()).unwrap()
     }
 
-    /// Checks the error of the conversion, which every other command also reports.
+    /// Checks that converting `text` and loading it as a configuration both fail with `error`.
     fn check(text: &str, error: Expect) {
         let refused = ClusterFile::parse("server.conf", text).unwrap_err();
         assert_eq!(convert("server.conf", text).unwrap_err(), refused);

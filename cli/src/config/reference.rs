@@ -18,8 +18,8 @@ fn bounds(setting: &Setting) -> Vec<String> {
         let (subject, bound) = PHRASES.iter().find_map(|(phrase, prefix)| {
             error.split_once(phrase).map(|(subject, rest)| (subject, format!("{prefix}{rest}")))
         })?;
-        // Errors about other settings are skipped: a heartbeat that is too long is reported as an error in the election
-        // timeout.
+        // Errors about other settings are skipped. For example, a huge `heartbeat` causes an error about
+        // `election_timeout`.
         (subject.contains(setting.key) && !subject.contains(" in [")).then_some(bound)
     };
     let extremes = ["0", "4294967295", "9223372036854775807", "9999999s", "0s/0ppm"];

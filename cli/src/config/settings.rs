@@ -35,7 +35,7 @@ pub(super) struct Setting {
     pub expected: fn(&Draft) -> String,
     /// Stores a value in the draft. The error is a detail to append to the "must be" sentence, and can be empty.
     pub read: fn(&mut Draft, &DeValue<'_>) -> Result<(), String>,
-    /// The value as TOML. `None` if the value can be expressed only by omitting the key.
+    /// The value as TOML. `None` if the key must be omitted, as for an optional setting that is not set.
     pub write: fn(&Draft) -> Option<String>,
     /// Builds the change that applies the value to a running cluster. `None` if the setting cannot be changed at run
     /// time.
@@ -80,8 +80,8 @@ settings! {
     /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
     /// no-ops first.
     index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
-    /// Commits by index: an `Accept` of index i also states that everything up to i - `window` is committed, and has no
-    /// commit index.
+    /// An `Accept` carries no commit index. Instead, an `Accept` of index i implies that everything up to i - `window`
+    /// is committed.
     implicit_commit: boolean() => cluster.implicit_commit, Change::ImplicitCommit;
 
     ["member"]
@@ -113,8 +113,8 @@ settings! {
     /// disk; `--init` is refused. This is off by default, because a wrong path or a disk that is not mounted looks like
     /// a lost disk, and the real one would lose its vote permanently.
     replace: choice(&[("manual", Replace::Manual), ("auto", Replace::Auto)]) => file.replace;
-    /// With `replace = "auto"`, a new disk takes the vote after a quorum of the other members has not heard from the
-    /// old one for this long.
+    /// With `replace = "auto"`, a new disk takes the vote once a quorum of the other members has not heard from the
+    /// old disk for this long.
     replace_after: duration() => file.replace_after;
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
     /// changes nothing in what Ios serves.
@@ -156,28 +156,28 @@ settings! {
     batch_interval: duration() => file.options.batch_interval;
     /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
     queue_max: number() => file.options.queue_max;
-    /// The maximum number of leader reads, and of quorum reads, that wait for a confirmation or for the log to be
-    /// applied. Also the maximum number of reads of both kinds that then wait for their response.
+    /// At most this many leader reads, and this many quorum reads, may wait for a confirmation or for the log to be
+    /// applied. After that stage, at most this many reads in total may wait for their response.
     reads_max: number() => file.options.reads_max;
     /// The threshold of the slow request log, which shows the time of each phase. Zero turns it off.
     slow_request: duration() => file.options.slow_request;
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     snapshot_interval: number() => file.options.snapshot_interval;
-    /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
-    /// of that one. So restart time and log size follow the size of the state, and snapshots never write more bytes
-    /// than the log. Another one follows a compaction that discards this many bytes of history, and at least half as
-    /// many as remain in the state. Zero turns both rules off.
+    /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least that
+    /// snapshot's size. So restart time and log size follow the size of the state, and snapshots never write more bytes
+    /// than the log. A compaction triggers a snapshot too, if the discarded history is at least this size and at least
+    /// half the size of the remaining state. Zero turns both rules off.
     snapshot_growth: size() => file.options.snapshot_growth;
     /// The maximum number of batches in the log. At half of it a snapshot is taken. At the limit, the leader refuses
     /// writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written while a
     /// snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
     length: number() => file.options.length;
-    /// The same limit in bytes. Memory, disk space and restart time grow with it.
+    /// Like `length`, but in bytes. Memory, disk space and restart time grow with it.
     length_bytes: size() => file.options.length_bytes;
-    /// The part of a snapshot that is encoded, written and sent in one step.
+    /// The size of a snapshot block, which is encoded, written and sent in one step.
     snapshot_block: size() => file.options.snapshot_block;
-    /// The highest level of the cluster that this member supports. With a lower value than the default it behaves like
-    /// an older version, so that a rolling upgrade can be rolled back.
+    /// The highest cluster level (feature version) that this member supports. Below the default, the member behaves
+    /// like an older version, so that a rolling upgrade can be rolled back.
     level: number() => file.options.level;
 
     ["timing"]
@@ -198,8 +198,8 @@ settings! {
     /// When a record is acknowledged: after the sync of its data ("lazy"), or after a second sync of its slot in the
     /// id table ("eager"), with which recovery can locate corruption in the newest records too.
     seal: choice(&[("lazy", Seal::Lazy), ("eager", Seal::Eager)]) => file.options.journal.seal;
-    /// How long slots of the id table wait for another group commit before they are written alone. While group commits
-    /// continue, one of them writes the slots after four times this time.
+    /// Pending slots of the id table are written on their own after this long without a group commit. Under continuous
+    /// load, they are written as part of a group commit once they have waited four times as long.
     seal_idle: duration() => file.options.journal.seal_idle;
 
     ["unsafe"]

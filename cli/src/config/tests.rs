@@ -334,7 +334,7 @@ fn a_member_id_accepts_the_n_prefix() {
 }
 
 #[test]
-fn a_lease_needs_a_clock_error_and_outlasts_heartbeats() {
+fn a_lease_needs_a_clock_error_bound_and_must_outlast_heartbeats() {
     let off = ClusterFile::parse("ios.toml", &format!("[cluster]\nlease = \"off\"{MEMBERS}")).unwrap();
     assert_eq!(off.configuration.lease(), None);
     check_with_members(
@@ -417,7 +417,7 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
     assert_eq!(settings, "[node]\nmax_batch = 7\n");
 }
 
-/// Fails if two rows have the same field, which can happen when a row is copied.
+/// Fails if two rows of the settings table write to the same field, as after a copy-and-paste mistake.
 #[test]
 fn each_setting_has_its_own_field() {
     let values = |draft: &Draft| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();

@@ -43,7 +43,7 @@ impl<T: 'static> ValueType<T> {
         ValueType::new(&expected, move |value| read(value).map(Some), move |value| write(value.as_ref()?))
     }
 
-    /// Restricts the value to `range`, for a field that the core does not validate.
+    /// Restricts the value to `range`. Use it for fields that the core does not validate.
     pub fn within(self, range: impl RangeBounds<T> + 'static, expected: &str) -> Self
     where
         T: PartialOrd + Display,

@@ -13,7 +13,7 @@ use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
 
 pub(super) const ADDRESSES_DIFFER: &str = "addresses-differ";
 
-/// An address on which this member's configuration disagrees with most other members' configurations.
+/// An address that differs between this member's configuration and the most common configuration.
 struct Difference<'a> {
     /// The key in `ios.toml`: `peer` or `client`.
     key: &'static str,
@@ -68,7 +68,7 @@ pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis
     Some((format!("this is {error}"), next))
 }
 
-/// Advice for a member that its peers can reach, but whose client port this machine cannot connect to.
+/// Advice for when a member's peers can reach it, but this machine cannot connect to its client port.
 pub(super) fn unreachable(member: &PolledMember) -> Advice {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and the firewalls", member.endpoint);

@@ -56,8 +56,8 @@ pub fn restart(member: &PolledMember) -> Advice {
     Advice { text: format!("restart it{}", member.machine_suffix()), commands: vec![command] }
 }
 
-/// Advice for a member that has lost its data: restart it with an empty directory, and let it join the members that
-/// answer. If those are still waiting to bootstrap, there is no cluster to join, and the advice is `ios init`.
+/// Advice for a member that has lost its data: restart it with an empty directory, and let it join the cluster. If all
+/// members that answer are still waiting to bootstrap, there is no cluster to join, and the advice is `ios init`.
 pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
@@ -85,8 +85,8 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     }
 }
 
-/// The advice of [`replace`] as a single clause that includes the command. Use it where a lost disk is the less likely
-/// cause, and the finding's commands deal with the more likely one.
+/// The advice of [`replace`] as a single clause that includes the command. Use it to mention a lost disk as an aside,
+/// when the finding's own commands address a more likely cause.
 pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
     // The finding already mentions the machine.

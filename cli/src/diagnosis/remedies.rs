@@ -24,8 +24,8 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
     advice
 }
 
-/// Whether the cluster has a leader with a writable disk. If so, a quorum still stores its writes: otherwise it
-/// would no longer be the leader.
+/// Whether the cluster has a leader with a writable disk. If so, a quorum still stores the leader's writes, because a
+/// leader without a quorum steps down.
 fn has_writable_leader(subject: &Subject<'_>) -> bool {
     let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.members, cluster));
     let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
@@ -121,7 +121,8 @@ pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
-    // Indexing cannot fail: this condition is raised only if the report has both addresses.
+    // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
+    // address.
     let node = subject.status.node;
     let (configured, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
     format!(

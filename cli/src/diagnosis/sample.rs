@@ -1,4 +1,4 @@
-//! Test fixtures: the members of a healthy two-member cluster, whose reports a test can modify.
+//! Test fixtures: the members of a healthy two-member cluster. A test can modify their reports.
 
 use crate::members::{PolledMember, StartInfo};
 use iosdb_core::{
@@ -75,6 +75,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     }
 }
 
+/// A member that does not answer.
 pub fn silent(id: u8) -> PolledMember {
     PolledMember {
         endpoint: endpoint(id),

@@ -6,8 +6,7 @@ use super::{
 };
 use iosdb_core::{ClusterId, Index, NodeId, View, message::Utilization};
 
-/// The findings about the second member after a change to its report. Each is paired with `true` if it is a current
-/// problem.
+/// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
 fn findings_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
     findings_for(&[member(0, |_| ()), member(1, change)])
 }
@@ -117,12 +116,15 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
     check(true, advice, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
     });
-    let peers = |id: u8, port: u16, report: &mut Report| {
+    let set_peer_port_of_n1 = |id: u8, port: u16, report: &mut Report| {
         report.host.peer_addresses.insert(NodeId(1), format!("127.0.0.1:{port}"));
         report.status.reachable = vec![NodeId(id)];
     };
-    // The other member lacks the connection too, but for the same reason, so only one finding is reported.
-    let findings = findings_for(&[member(0, |report| peers(0, 1, report)), member(1, |report| peers(1, 2, report))]);
+    // Both members lack the connection, but there is only one cause, so only one finding is reported.
+    let findings = findings_for(&[
+        member(0, |report| set_peer_port_of_n1(0, 1, report)),
+        member(1, |report| set_peer_port_of_n1(1, 2, report)),
+    ]);
     assert!(
         matches!(&findings[..], [(true, text)] if text.contains("write peer = \"127.0.0.1:1\" for member 1")),
         "{findings:?}"

@@ -265,8 +265,8 @@ fn put_lease(text: &str) -> Result<PutLease, String> {
     if text == "keep" { Ok(PutLease::Keep) } else { lease(text).map(PutLease::To) }
 }
 
-// `--prefix` is a flag, so it can follow the key, as in `etcdctl`. It can also precede the key, so that the key
-// reads like the option's value.
+// `--prefix` is a flag, so both orders work: `ios get KEY --prefix`, as in `etcdctl`, and `ios get --prefix KEY`,
+// where the key looks like the option's value.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Prefix {
     /// Treat the argument as a prefix, which selects all keys that begin with it

@@ -36,11 +36,11 @@ use std::{
 /// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help text of
 /// `ios import` quotes this number.
 const IMPORT_BATCH_KEYS: usize = 500;
-/// An import request is sent once it reaches this many bytes. Its last key may push it over this size, which is safe
-/// because a member accepts 1.5 times as much.
+/// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
+/// is safe, because a member accepts 1.5 times as much.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The maximum line length in bytes. The largest value needs a quarter of this, even if each byte is escaped as six
-/// characters.
+/// The maximum line length in bytes. The largest value needs only a quarter of this, even if each byte is escaped as
+/// six characters.
 const LINE_BYTES_MAX: u64 = 8 << 20;
 
 // ---- Export.
@@ -283,7 +283,7 @@ impl<'f> Reader<'f> {
     }
 }
 
-/// Opens a file so that it can be read twice. Copies a pipe, or standard input for `-`, to a temporary file.
+/// Opens a file so that it can be read twice. A pipe or standard input (`-`) is first copied to a temporary file.
 fn open_seekable(path: &Path) -> Result<File, CommandError> {
     let failed = |error| CommandError::system(&format!("read {}", path.display()), error);
     let mut input: Box<dyn Read> = if path.as_os_str() == "-" {
@@ -308,8 +308,7 @@ fn open_seekable(path: &Path) -> Result<File, CommandError> {
 
 // ---- Import.
 
-/// Writes all keys of an export. With `replace`, also deletes the keys under the export's prefix that are not in the
-/// export.
+/// Writes all keys of an export. With `replace`, also deletes all other keys under the export's prefix.
 pub fn import(
     connection: &mut Connection,
     global: &Global,
@@ -363,7 +362,7 @@ struct Import<'c> {
     deleted: u64,
     /// Whether the results of a request were lost, so that `deleted` may be too low.
     has_lost_results: bool,
-    /// The revision of the last request.
+    /// The store's revision after the latest write.
     revision: Revision,
     /// Maps each lease in the file to the new lease that replaces it.
     leases: BTreeMap<LeaseId, LeaseId>,
@@ -426,8 +425,8 @@ impl Import<'_> {
         Ok(answer)
     }
 
-    /// For each lease in these entries, grants or refreshes the new lease that replaces it, so that the new lease has
-    /// its full TTL.
+    /// Each lease in the file is replaced by a new lease. Grants or refreshes the new leases for these entries, so that
+    /// they have their full TTL.
     fn renew_leases(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
@@ -455,13 +454,13 @@ impl Import<'_> {
     }
 }
 
-/// Reads the entries for one request, and returns whether they are the last ones.
+/// Reads the entries for one request. Also returns whether they are the last ones.
 fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
-        // The key counts three times, because the request may also hold a delete for the range before the key, and that
-        // range has two more keys as its bounds.
+        // The key's length counts three times: once for the put, and twice for the bounds of the range that `--replace`
+        // deletes before the key.
         bytes += 3 * entry.key.len() + entry.value.len();
         entries.push(entry);
     }

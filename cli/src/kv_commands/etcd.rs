@@ -7,9 +7,9 @@
 //!
 //! If the watch misses changes because of a compaction or a broken connection, another copy finds them.
 //!
-//! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. So a client that switches
-//! to Ios with a cached etcd revision gets an error and reads again. It never mistakes a changed key for an unchanged
-//! one.
+//! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. A client may still
+//! hold an etcd revision when it switches to Ios. It then gets an error and reads again, so it never mistakes a changed
+//! key for an unchanged one.
 
 mod export;
 mod client;
@@ -120,7 +120,7 @@ struct Import<'c> {
     revision: Revision,
 }
 
-/// Copies the etcd at `url`, using the certificates given in `etcd`.
+/// Copies the etcd at `url` to Ios. The argument `etcd` holds the TLS options.
 pub fn import(
     connection: &mut Connection,
     global: &Global,
@@ -169,7 +169,7 @@ pub fn import(
     Ok(Exit::Ok)
 }
 
-/// A flag that the first SIGINT or SIGTERM sets. A second signal terminates the process immediately.
+/// A flag that is set by the first SIGINT or SIGTERM. A second signal terminates the process immediately.
 fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
@@ -212,7 +212,7 @@ impl Import<'_> {
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let raised = self.ask(Access::Write, request(&[Operation::RaiseRevision { revision }]))?;
-        // A refusal is ignored, because this revision might be compacted already.
+        // If the compaction is refused, that is ignored: this revision might be compacted already.
         self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
     }
 
@@ -286,8 +286,8 @@ impl Import<'_> {
             self.sync_leases()?;
             let Some(response) = self.source.next_watch_response(self.refresh_at)? else { continue };
             events.extend(response.events);
-            // If the response is a fragment, more events of its last revision may follow, so that revision is held
-            // back.
+            // After a fragment, more events of the same revision may follow. So the events of its last revision are
+            // held back.
             let held_back = events.last().filter(|_| response.fragment).map(revision_of);
             let complete = events.iter().take_while(|event| Some(revision_of(event)) != held_back).count();
             self.apply(events.drain(..complete).collect())?;
@@ -298,11 +298,11 @@ impl Import<'_> {
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
         let (mut changes, mut length) = (Changes::new(), 0);
-        for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
-            let entries = || revision.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
+        for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
+            let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let added: usize =
                 entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
-            if length + added > BATCH_BYTES || changes.len() + revision.len() > OPERATIONS_MAX {
+            if length + added > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes))?;
                 length = 0;
             }
@@ -327,8 +327,8 @@ impl Import<'_> {
                 operations = 0;
             }
             match state {
-                // The lease has already expired in etcd. The key is written without it, and a delete event for the key
-                // will follow.
+                // The lease has already expired in etcd. The key is written without a lease, and etcd will send a
+                // delete event for it.
                 Some((value, lease)) if !self.leases.contains_key(lease) => Operation::put(key, value),
                 Some((value, lease)) => Operation::put_with_lease(key, value, *lease),
                 None => Operation::delete(key),
@@ -353,8 +353,8 @@ impl Import<'_> {
 
     // ---- Leases.
 
-    /// Refreshes the leases in Ios that still exist in etcd. A lease that has ended in etcd has no keys any more, and
-    /// is left to expire in Ios.
+    /// Grants or refreshes in Ios every lease that exists in etcd. A lease that has ended in etcd has no keys any more,
+    /// and is left to expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());

@@ -139,7 +139,7 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
 }
 
 /// When to refresh a lease again. `refreshed_ttl` is `None` if the refresh sent at `sent_at` has failed.
-/// The TTL is counted from `sent_at`, because the cluster cannot have restarted it any earlier.
+/// The TTL is counted from `sent_at`, the earliest time at which the cluster can have reset it.
 fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
     refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))
 }

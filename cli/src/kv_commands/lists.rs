@@ -22,7 +22,7 @@ pub(super) const DELETE_BATCH_KEYS: u32 = 1000;
 /// Reads a range of keys page by page.
 pub(super) struct Pages {
     next: Option<Bytes>,
-    /// The revision at which all pages are read. If none was requested, it is 0 until the first page arrives.
+    /// The revision at which all pages are read. If no revision was requested, this is 0 until the first page arrives.
     pub(super) revision: Revision,
 }
 
@@ -133,11 +133,11 @@ pub(super) fn delete_keys(
     }
 }
 
-/// The number of keys that one request has deleted, and whether there are more.
+/// The number of keys that one request has deleted, and whether more keys remain to be deleted.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // A delete reply is too large for the reply cache only if it includes a continuation key. So the request must
-        // have reached its limit.
+        // The results are lost only if they were too large for the reply cache. For a delete, that requires a
+        // continuation key in the reply, so the request must have reached its limit.
         return Ok((DELETE_BATCH_KEYS.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))

@@ -35,7 +35,7 @@ fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
     expected.assert_eq(&format!("{}{notice}exit {}\n", text(&printed.text), printed.exit as u8));
 }
 
-/// Checks the output of a list of all keys that arrives in two pages.
+/// Lists all keys in two pages, and checks the output.
 fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let mut listing = Listing::new(format, keys_only);
     let part = if keys_only { Part::Keys } else { Part::Entries };

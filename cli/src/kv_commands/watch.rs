@@ -45,8 +45,8 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     }
 }
 
-/// Runs the command of `--exec` once at the start, because earlier changes may have been missed, and then after
-/// changes.
+/// Runs the command of `--exec` after changes. It also runs once at the start, because earlier changes may have been
+/// missed.
 fn run_command(
     connection: &mut Connection,
     global: &Global,
@@ -69,7 +69,7 @@ fn run_command(
                 }
             }
             // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
-            // read, the oldest retained one serves as a lower bound.
+            // read, the oldest retained revision is used instead.
             Err(Refusal::Compacted { oldest }) => {
                 notice("changes were missed, because they are compacted; the command runs as at the start");
                 let revision = latest_revision(connection, keys).unwrap_or(oldest);
@@ -86,7 +86,7 @@ fn start_watch(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
     notice(format_args!("watching from revision {from}"));
 }
 
-/// Waits for encoded events. Returns an empty payload if the timeout expires or the client is woken.
+/// Waits for encoded events. Returns an empty payload if the timeout expires or another thread wakes the client.
 fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, CommandError> {
     let client = &mut connection.client;
     let mut event = client.next_watch_event();
@@ -103,8 +103,8 @@ fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Res
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
-            // If the cluster was replaced, the watch would wait forever. A read tests whether the original cluster
-            // still answers at another address.
+            // If another cluster has taken over the addresses, as after a restore, the watch would wait forever. A read
+            // tests whether the original cluster still answers at another address.
             if connection.client.seems_replaced()
                 && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) =
                     latest_revision(connection, Keys::ALL)

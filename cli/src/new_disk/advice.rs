@@ -10,7 +10,7 @@ use iosdb_client::driver::ask_status;
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
 
-/// The timeout per member while searching for a member that is running.
+/// The timeout of each status request during the search for a running member.
 const STATUS_TIMEOUT: Span = Span::millis(250);
 
 /// The remaining contents of a member's data directory.
@@ -55,12 +55,12 @@ fn is_beyond_repair(error: &OpenError) -> bool {
     }
 }
 
-/// Whether a file in a directory without an identity was written by a member.
+/// Whether a member wrote the file `found`. It was found in a directory that has no identity file.
 fn is_member_file(found: &str) -> bool {
     found.starts_with("log/") || found.starts_with("snap/")
 }
 
-/// Like [`for_start_error`], for a member that was fenced.
+/// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     match fault {
         Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }

@@ -6,8 +6,8 @@
 //! replacement continues after a restart. An old disk that was replaced is a learner too, but it has no mark, so it
 //! never tries to become a voter again.
 //!
-//! Safety does not depend on the old disk being unreachable: the leader changes the voters through the log, as for `ios
-//! member replace`. The wait gives the old disk time to come back before it is replaced.
+//! A replacement is safe even if the old disk is still running: the leader changes the voters through the log, as for
+//! `ios member replace`. The wait gives the old disk time to come back before it is replaced.
 
 pub mod advice;
 mod silence;
@@ -66,7 +66,7 @@ pub fn await_cluster(
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
                 wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
-                // The other members refuse a new disk for one heartbeat interval after the old disk has disconnected.
+                // After the old disk has disconnected, the other members refuse a new one for one heartbeat interval.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
             } else {
@@ -105,7 +105,7 @@ enum VoteCondition {
 }
 
 impl NewDisk {
-    /// Returns `None` if the directory took part in bootstrapping its cluster, or has already become a voter.
+    /// Returns `None` if the disk has been a voter since the cluster's bootstrap, or has already become one.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let condition = match file.replace {
             _ if serve.replace => VoteCondition::CaughtUp,

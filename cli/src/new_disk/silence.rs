@@ -17,15 +17,15 @@ const OBSERVATION_GAP_MAX: Span = Span::secs(30);
 pub enum Observation {
     /// The members that answer form both a phase 1 and a phase 2 quorum, and the old disk is connected to none of them.
     Silent,
-    /// The old disk is connected to this member.
+    /// The old disk is connected to the given member.
     ConnectedTo(NodeId),
-    /// Too few members answer. The old disk might be connected to one of the others.
+    /// Too few members answer. The old disk might be connected to a member that does not answer.
     NoQuorum,
 }
 
 impl Observation {
-    /// `own` is the status of the new disk. `all` can include that status and those of other clusters; both are
-    /// ignored.
+    /// `own` is the status of the new disk. `all` holds the statuses of the members that answered. Of these, the new
+    /// disk's own status and statuses from other clusters are ignored.
     pub fn of<'a>(own: &Status, all: impl Iterator<Item = &'a Status>, quorums: &QuorumSystem) -> Self {
         let mut voters = NodeSet::EMPTY;
         for other in all.filter(|other| other.node != own.node && other.cluster == own.cluster) {

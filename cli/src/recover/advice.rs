@@ -10,17 +10,18 @@ use crate::{
 };
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
-/// The finding for a permanently lost quorum. `None` if the members that might still have their data directory form
-/// both a phase 1 and a phase 2 quorum.
+/// The finding for a permanently lost quorum. Members whose data directory is known to be gone are not counted.
+/// Returns `None` if the rest form both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
     let gone: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
-    // A member whose directory is gone might hold the only copy of its data in memory, so it must not be stopped.
-    let is_in_memory = |member: &PolledMember| {
+    // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
+    // advised, because it would stop that member.
+    let runs_without_directory = |member: &PolledMember| {
         member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
-    if gone.is_empty() || members.iter().any(is_in_memory) {
+    if gone.is_empty() || members.iter().any(runs_without_directory) {
         return None;
     }
     let configuration = Configuration::new(in_force(global).ok()?.draft).ok()?;

@@ -2,7 +2,7 @@
 //!
 //! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
-//! directory, so that `ios restore` is the only way to create a cluster from existing data, for any number of members.
+//! directory. That leaves `ios restore` as the only way to create a cluster from existing data, whatever its size.
 //! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is known
 //! for certain.
 
@@ -73,8 +73,8 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Checks that the configuration file lists all members that a disk knows of. Otherwise a member could still be running
-/// without being noticed.
+/// Checks that the configuration file lists every member recorded on the disk. An unlisted member could still be
+/// running without being noticed.
 fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
@@ -123,7 +123,7 @@ struct Disks {
     /// Members whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
-    is_whole: bool,
+    is_complete: bool,
     /// The time of the most recent write to any of the disks, in Unix nanoseconds.
     last_written: Option<u64>,
 }
@@ -156,9 +156,9 @@ impl Disks {
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
-        let (missing, is_whole) = (recovery.missing(), recovery.is_complete());
+        let (missing, is_complete) = (recovery.missing(), recovery.is_complete());
         let cluster = recovery.cluster().expect("at least one disk was added");
-        Ok(Self { rows, objects, recovery, cluster, first_member: nodes[0], missing, is_whole, last_written })
+        Ok(Self { rows, objects, recovery, cluster, first_member: nodes[0], missing, is_complete, last_written })
     }
 
     fn text(&self) -> String {
@@ -168,11 +168,11 @@ impl Disks {
 
     fn json(&self) -> Value {
         let missing: Vec<u8> = self.missing.iter().map(|node| node.0).collect();
-        json!({ "disks": self.objects, "complete": self.is_whole, "missing": missing, "verdict": self.verdict() })
+        json!({ "disks": self.objects, "complete": self.is_complete, "missing": missing, "verdict": self.verdict() })
     }
 
     fn verdict(&self) -> String {
-        if self.is_whole {
+        if self.is_complete {
             return "nothing acknowledged is missing: each quorum that can have stored a write has one of these disks"
                 .to_owned();
         }
@@ -216,7 +216,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if !is_json(global) {
         target.print(&disks.text())?;
     }
-    if !disks.is_whole {
+    if !disks.is_complete {
         let dead: NodeSet = dead.iter().copied().collect();
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing));
@@ -224,7 +224,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         ensure_cluster_is_down(global, disks.cluster)?;
         disks.recovery.declare_lost(dead);
         while disks.recovery.execute_next().is_some() {}
-        // Replaying more of the log can reach a later epoch, which has other voters whose disks are missing too.
+        // Replaying more of the log can reach a later epoch with other voters. Their disks may be missing too.
         let also_missing = disks.recovery.missing();
         if !also_missing.is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing.union(also_missing)));

@@ -13,10 +13,10 @@ use rustyline::{
 };
 use std::{cell::RefCell, collections::BTreeSet};
 
-/// The maximum number of keys in one request. No further request is sent once there are this many candidates.
+/// The maximum number of keys in one request. Once there are this many candidates, no further request is sent.
 const KEYS_MAX: u32 = 100;
-/// The maximum number of requests for one completion. Each request skips the rest of the folder (the keys up to a
-/// slash) in which the previous request ended.
+/// The maximum number of requests for one completion. If a request ends inside a folder, the next one skips the rest of
+/// that folder. A folder is a key prefix that ends with a slash.
 const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests earlier lines.
@@ -63,7 +63,7 @@ impl LineHelper {
     }
 }
 
-/// The names of the subcommands that the help of `command` lists.
+/// The names of the subcommands of `command`, except for hidden ones and `repl`.
 pub fn subcommands(command: &Command) -> impl Iterator<Item = &str> {
     command.get_subcommands().filter(|inner| !inner.is_hide_set() && inner.get_name() != "repl").map(Command::get_name)
 }
@@ -91,8 +91,8 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
     arguments.next().is_some_and(is_key)
 }
 
-/// The keys that begin with `partial`, each truncated after the first slash that follows `partial`, and quoted as the
-/// user would type it. Keys that cannot be typed are omitted. Empty if the cluster does not answer.
+/// The keys that begin with `partial`. Each is truncated after the next slash, and quoted as the user would type it.
+/// Keys that cannot be typed are omitted. The result is empty if the cluster does not answer.
 fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
@@ -101,7 +101,7 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
             candidates.extend(as_typed(name, slash.is_none()));
-            // `0` is the byte after the slash, so the next page starts after the whole folder.
+            // `0` follows `/` in ASCII, so the next page starts after the whole folder.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
         }
         if !more {
@@ -139,7 +139,8 @@ fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
     Some(format!("\"{}{}", key.replace('\\', "\\\\").replace('"', "\\\""), if is_whole { "\"" } else { "" }))
 }
 
-/// Splits an unfinished line. Returns the finished words of its last command, and the start and text of the last word.
+/// Splits an unfinished line. Returns the finished words of its last command, the byte offset of the unfinished word,
+/// and that word's text.
 fn split(line: &str) -> (Vec<String>, usize, String) {
     let (mut before, mut start, mut word, mut quote) = (Vec::<String>::new(), 0, String::new(), None);
     let mut characters = line.char_indices().peekable();

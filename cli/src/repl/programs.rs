@@ -41,13 +41,13 @@ pub struct Program {
     command: Command,
 }
 
-/// Parses a line as a command of `ios`. `None` means that the store's parser handles the line. `is_request` is whether
-/// that parser accepts it.
+/// Parses a line as a command of `ios`. `None` means that the store's parser handles the line. `is_request` tells
+/// whether the store's parser accepts the line.
 pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
-    // The store's parser would treat the option in `delete --all` as a key. `update` is exempt: it treats all words as
-    // data, as it did in the Go prototype.
+    // The store's parser would treat the option in `delete --all` as a key. So a line with such an option goes to the
+    // command-line parser. `update` is exempt: it treats all words as data, as it did in the Go prototype.
     let is_cli_option = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
     let cli_options: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_cli_option(word)).map(str::as_bytes).collect();
     // A `--word` inside quotes is only part of a longer argument, so it is not an option.
@@ -63,7 +63,7 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         let suggestion =
             closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
         let why = InvalidCommand(format!("there is no {first:?}; {suggestion}`help` lists the commands"));
-        // In a line with several commands, the store's own error says where the mistake is.
+        // A line with several commands is left to the store's parser, whose error says which command is wrong.
         return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(why.to_string()));
     }
     let words: Vec<OsString> = match text::words(line) {
@@ -92,7 +92,8 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
     }
 }
 
-/// A command-line error with its tips on one line, without the usage text: in a pipe, each input line gets one answer.
+/// Formats a command-line error and its tips as one line, without the usage text. In a pipe, each input line must get
+/// exactly one line as its answer.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return InvalidCommand("a subcommand is missing; add --help to list the subcommands".to_owned()).to_string();
@@ -135,7 +136,7 @@ impl Program {
         status.map(|status| outcome(&self.command, status)).map_err(to_error)
     }
 
-    /// The global options of the interactive client that the line does not set itself.
+    /// The interactive client's global options, except for those that the line sets itself.
     fn inherited_options(&self, global: &Global) -> Vec<OsString> {
         let line_sets = |names: &[&str]| {
             let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
@@ -167,7 +168,7 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
         0 => Exit::Ok,
         // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
-        // The exit code may come from the user's command that ran under the lock.
+        // The exit code is not interpreted, because it may come from the user's command that ran under the lock.
         _ if matches!(command, Command::Claim(_)) => Exit::Error,
         // As with store requests, "key not found" is an answer and not an error.
         code if code == Exit::False as i32 => Exit::Ok,

@@ -66,7 +66,7 @@ fn wrong_port_is_reported_before_the_timeout() {
 #[test]
 fn id_is_required_if_the_configuration_lists_several_members() {
     let cluster = Cluster::prepare(2, "");
-    // Reserved for documentation, so no machine has this address.
+    // 192.0.2.1 is reserved for documentation, so no machine has that address.
     cluster.edit_config(|text| text.replace(&cluster.addresses[0].to_string(), "192.0.2.1"));
     let data = cluster.root.path().join("new");
     for command in [&["init"][..], &["serve", "--init"], &["restore", "any.backup"]] {

@@ -49,6 +49,7 @@ fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String,
     printed(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
 }
 
+/// Takes a lock once, and returns its fencing token.
 fn token(cluster: &Cluster) -> u64 {
     let mut command = cluster.command(&["lock", "job"]);
     let output = command.args(["--", "sh", "-c", "echo $IOS_LOCK_TOKEN"]).output().unwrap();
@@ -123,7 +124,8 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
         assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
         last = token_and_lease_id(cluster);
     };
-    // The first revision depends on when the cluster starts, not on when its directory was restored.
+    // The standby is restored first but started last. Its first revision must depend on the time of its start, not on
+    // the time of the restore.
     let mut standby = blank(1);
     assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
     let drill = restored(1, &newer, &[]);
@@ -214,7 +216,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     let (_, errors, exit) = ios(&cluster, &["import", text(&file)]);
     assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
 
-    // A damaged file creates no data directory.
+    // Restoring a damaged file creates no data directory.
     let new = blank(1);
     fs::write(&damaged, &intact[..end - 1]).unwrap();
     let (_, errors, exit) = restore(&new, 0, &damaged, &[]);
@@ -281,7 +283,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     cluster.leader();
     cluster.ios(&["put", "last", "1"]);
 
-    // The member that sends the backup is killed. The first line of the backup identifies that member.
+    // Kill the member that is sending the backup. The first line of the backup names that member.
     let file = cluster.root.path().join("other.ios");
     let mut command = cluster.command(&["backup", text(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
@@ -370,7 +372,8 @@ fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
-    // A failure inside a pipeline must count too. `sh` might lack `pipefail`, so a marker file records it.
+    // The script must fail even if `ios` fails inside a pipeline. `sh` might lack `pipefail`, so a marker file records
+    // the failure.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
     let (output, errors, exit) = printed(shell.args(["-ec", &script]).output().unwrap());
     (output + &errors, exit)
@@ -458,8 +461,8 @@ fn interrupted_backup_leaves_no_partial_file() {
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
 
-/// Runs the commands of `docs/backup.md` in order. The page's second part restores a cluster from the backup that its
-/// first part takes.
+/// Runs the commands of `docs/backup.md` in order. The first part of the page takes a backup, and the second part
+/// restores a cluster from it.
 #[test]
 fn backup_page_commands_work() {
     let old = Cluster::start(3, "");

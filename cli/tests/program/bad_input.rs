@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// Runs the binary and checks its exit code, and that it prints exactly one error, which contains all `words`.
+/// Checks that the binary exits with `code` and prints exactly one error. The error must contain all `words`.
 fn assert_refused(arguments: &[&str], code: i32, words: &[&str]) {
     let mut command = Command::new(IOS);
     clean(&mut command);
@@ -235,8 +235,7 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Fakes a member that accepts two connections, and answers only `Body::Members`. Returns the number of requests
-/// that it left unanswered.
+/// Acts as a member for two connections, but answers only `Body::Members`. Returns the number of unanswered requests.
 fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
@@ -267,9 +266,9 @@ fn unanswered_transfer_is_not_retried() {
     let words = ["outcome unknown", &silent.local_addr().unwrap().to_string(), "ios status"];
     let members: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
-        let commands = scope.spawn(|| answer_members_only(&silent, &members));
+        let fake_member = scope.spawn(|| answer_members_only(&silent, &members));
         assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "300ms"], 5, &words);
-        assert_eq!(commands.join().unwrap(), 1);
+        assert_eq!(fake_member.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
     assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the other member got no command");
@@ -311,7 +310,7 @@ fn garbage_on_both_ports_only_closes_its_connections() {
     (0..3).for_each(|id| assert_eq!(cluster.wait(id), Some(0)));
 }
 
-/// A frame whose header claims a length of 100 MiB, and has a valid checksum.
+/// A frame whose header has a valid checksum but claims a length of 100 MiB.
 fn oversized_frame<M: Framed>(message: &M) -> Vec<u8> {
     let mut frame = Encoder::default().encode(message).unwrap().concat();
     frame[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());

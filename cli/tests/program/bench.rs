@@ -159,7 +159,7 @@ fn csv_files_have_the_prototypes_columns_and_are_appended_to() {
 }
 
 #[test]
-fn a_workload_file_is_followed_and_flags_override_it() {
+fn a_workload_file_sets_the_options_and_flags_override_it() {
     let cluster = one_member_cluster();
     let file = "[config]\nreads = 0\ninterval = 0\nkeys = 3\nkeySize = 7\nvalueSize = 4\nrequests = 60\n";
     fs::write(cluster.root.path().join("workload.conf"), file).unwrap();
@@ -209,8 +209,8 @@ fn a_sweep_has_a_row_for_each_number_of_clients_and_needs_no_cluster() {
     let clients: Vec<&str> = results.iter().map(|line| line.split(',').next().unwrap()).collect();
     assert_eq!(clients, ["clients", "1", "5", "9"]);
     assert_eq!(read_lines(&root.path().join("latency.csv")).len(), 120);
-    let left: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left.len(), 2, "the cluster's directory is gone: {left:?}");
+    let remaining_files: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(remaining_files.len(), 2, "the cluster's directory is gone: {remaining_files:?}");
     assert!(output.stderr.is_empty(), "no progress bar without a terminal");
 }
 

@@ -1,4 +1,6 @@
 //! The lifetime of child processes: none outlives its lock, or the `ios` command that started it.
+//!
+//! The *holder* is the `ios lock` process. The *guard* is its child process, which runs the user's command.
 
 use crate::{
     claims::{RunningCommand, command, one_member, outcome, wait_for_lines},
@@ -39,7 +41,7 @@ fn child_of(parent: Pid) -> Pid {
     Pid::from_raw(children.next().unwrap().split(' ').next().unwrap().parse().unwrap()).unwrap()
 }
 
-/// Injects `fault` into the holder of a lock, and checks that all its jobs have ended when the next holder starts.
+/// Injects `fault` while a lock is held. Checks that the holder's jobs have all ended before the next holder starts.
 fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &RunningCommand)) -> (Cluster, RunningCommand) {
     let (mut cluster, _) = one_member();
     let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid());
@@ -204,7 +206,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
 }
 
 #[test]
-fn a_command_of_the_interactive_client_ends_with_the_client() {
+fn a_command_ends_when_its_interactive_client_is_killed() {
     let (cluster, _) = one_member();
     fs::write(cluster.root.path().join("job"), "echo $$ > pids; exec sleep 60").unwrap();
     let mut client = RunningCommand::spawn(command(&cluster, &["repl"]).stdin(Stdio::piped()).stdout(Stdio::null()));

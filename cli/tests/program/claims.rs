@@ -81,6 +81,7 @@ fn stdout_of(cluster: &Cluster, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Starts a one-member cluster. Also returns the path of a scratch file for commands to write to.
 pub fn one_member() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
@@ -93,7 +94,7 @@ fn file_size(file: &PathBuf) -> u64 {
 }
 
 #[test]
-fn a_command_under_a_lock_gets_its_token_and_returns_its_code() {
+fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
     let (cluster, _) = one_member();
     let echo = |name: &str| stdout_of(&cluster, &["lock", "job", "--", "sh", "-c", &format!("echo ${name}")]);
     let token = || echo("IOS_LOCK_TOKEN").trim().parse::<u64>().unwrap();
@@ -250,7 +251,7 @@ fn mismatched_permit_count_is_an_error() {
 }
 
 #[test]
-fn lock_name_that_prefixes_other_keys_gets_advice_that_deletes_nothing() {
+fn lock_name_that_prefixes_other_keys_is_refused_without_advice_to_delete_them() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "deploy/version", "7"]);
     for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {

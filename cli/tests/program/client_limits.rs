@@ -12,8 +12,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// With a limit of 344 open files, 24 are left for clients: 256 are reserved for members, disk and operators, and 64
-/// for connections that are refused with a reason.
+/// A limit of 344 open files leaves 24 for clients. The member reserves 256 for peers, disk and operators, and 64 for
+/// telling excess clients why they are refused.
 #[test]
 fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let cluster = Cluster::prepare(1, "");

@@ -63,7 +63,7 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
     assert!(reported.contains("fixed:2") && wrong.stdout.is_empty(), "{reported}");
 }
 
-/// A server configuration in the format of the prototype, for these addresses.
+/// A server configuration in the Go prototype's format, with one server at each of `addresses`.
 fn prototype_config(addresses: &[Ipv4Addr]) -> String {
     let servers: String = addresses.iter().map(|address| format!("address = {address}:7100:7200\n")).collect();
     format!("[servers]\n{servers}[algorithm]\nQuorumSystem = \"strict majority\"\n[performance]\nWindowSize = 9\n")

@@ -7,7 +7,7 @@ fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name)).unwrap()
 }
 
-/// The arguments of every invocation of `ios serve` and `ios init` in a file of `deploy/`, including those in comments.
+/// The arguments of each `ios serve` and `ios init` command in a file of `deploy/`. Commands in comments count too.
 fn calls(name: &str) -> Vec<Vec<String>> {
     let text = read(name);
     let json_array_call = |line: &str| -> Option<Vec<String>> {

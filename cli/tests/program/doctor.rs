@@ -1,4 +1,4 @@
-//! `ios health`, `ios doctor` and the log of slow requests, with healthy members and with many kinds of faults.
+//! `ios health`, `ios doctor` and the slow request log, with healthy members and with many kinds of faults.
 
 use crate::fixture::{
     Cluster, IOS, clean,
@@ -106,7 +106,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
         let leader = cluster.leader();
         cluster.signal(leader, Signal::TERM);
         assert_eq!(cluster.wait(leader), Some(0));
-        // The health check starts before the member does.
+        // The member's start is delayed, so the health check has to wait for it.
         cluster.start_member_with_setup(leader, "sleep 0.3");
         cluster.ios(&["health", "--wait"]);
     }
@@ -141,7 +141,7 @@ fn doctor_reports_frequent_unplanned_elections() {
 }
 
 #[test]
-fn members_that_are_all_down_are_known_from_the_configuration() {
+fn doctor_lists_the_configured_members_when_all_are_down() {
     let cluster = Cluster::prepare(2, "");
     let output = cluster.command(&["doctor", "--timeout", "200ms"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();

@@ -64,7 +64,8 @@ fn doctor_advice_heals_a_hung_member() {
     let mut advised = AdvisedCluster::new();
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);
-    // Waiting for the hung member's report still leaves time for a commit, so the others are not reported as unhealthy.
+    // `ios health` must not spend its whole timeout on the hung member. It needs time for a commit too, or it would
+    // report the other members as unhealthy.
     let health = || advised.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
     let finding = advised.finding(id, "it hangs or is overloaded");

@@ -29,7 +29,7 @@ fn import_copies_keys_changes_and_leases() {
             store.commit(&puts.fold(Transaction::new(), Transaction::then)).unwrap();
         }
     }
-    // The source's own client keeps this lease alive, and the import keeps its copy alive.
+    // `store` keeps this lease alive in the source cluster. The import must keep the copied lease alive in the target.
     let ttl = Span::secs(4);
     let kept_lease = store.grant_with_keep_alive(ttl.into()).unwrap();
     store.put_with_lease("kept", "1", kept_lease.id()).unwrap();
@@ -61,7 +61,7 @@ fn import_copies_keys_changes_and_leases() {
 }
 
 #[test]
-fn an_interrupted_import_is_started_again() {
+fn an_interrupted_import_can_be_restarted() {
     let (from, to) = (cluster(), cluster());
     from.ios(&["txn", "put a 1; put b 1; put c 1"]);
     let source = source_of(&from);

@@ -12,14 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A member without a leader answers within 5 seconds.
+/// Longer than the 5 seconds within which even a member without a leader answers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A watch that is idle for this long is reopened at another member.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 const WRITES_MIN: u64 = 20;
-/// The watched key, and the last value written to it, both in base64.
+/// The watched key, in base64.
 const KEY: &str = "aw==";
+/// The last value that the test writes, in base64.
 const FINAL_VALUE: &str = "ZW5k";
 
 fn post(address: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::Result<TcpStream> {
@@ -41,7 +42,7 @@ fn put(members: &[SocketAddr], value: &str) {
     assert!(members.iter().cycle().take(1000).any(succeeds), "no member accepts a write");
 }
 
-/// The events that a watch has seen.
+/// How far a watch has advanced.
 #[derive(Default)]
 struct WatchState {
     /// The version of the key, which equals the number of events seen.

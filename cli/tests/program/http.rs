@@ -26,7 +26,7 @@ pub fn start_one_member() -> (Cluster, SocketAddr) {
 }
 
 #[test]
-fn text_commands_give_the_answers_of_the_go_client_and_reach_other_members() {
+fn text_commands_give_the_same_answers_as_the_go_client() {
     let (cluster, address) = start_one_member();
     let ok = |text: &str| (200, text.to_owned());
     assert_eq!(get(address, "/request/update/A/3"), ok("OK\n"));
@@ -152,7 +152,7 @@ fn cross_site_browser_requests_are_refused() {
     let (cluster, address) = start_one_member();
     let write = "update C 1";
     for headers in [
-        // DNS rebinding: the page has the same origin, but the host name does not belong to the member.
+        // DNS rebinding: `Origin` matches `Host`, but that host name does not belong to the member.
         "Host: evil.example\r\nOrigin: http://evil.example\r\n",
         // A form or a simple request from another site, by a browser that sends no Sec-Fetch-Site.
         &format!("Host: {address}\r\nContent-Type: text/plain\r\nOrigin: http://evil.example\r\n"),
@@ -168,12 +168,12 @@ fn cross_site_browser_requests_are_refused() {
     assert_eq!(cluster.ios(&["count"]), "0\n");
     let same_origin = format!("Origin: http://{address}\r\n");
     assert_eq!(status(address, "POST /request", &same_origin, write.as_bytes()), 200);
-    // A program that reaches the member under a service name.
+    // A program other than a browser sends no `Origin`, and may use any host name, such as a service name.
     let put = b"PUT /keys/D HTTP/1.1\r\nHost: ios.prod\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1";
     assert_eq!(split(&exchange(address, put)).0, 200);
 }
 
-/// Reads as many bytes as `expected` has, and compares them.
+/// Checks that the next bytes from `socket` are `expected`.
 pub fn expect(socket: &mut TcpStream, expected: &str) {
     let mut printed = vec![0; expected.len()];
     socket.read_exact(&mut printed).unwrap();
@@ -183,7 +183,7 @@ pub fn expect(socket: &mut TcpStream, expected: &str) {
 #[test]
 fn chunked_bodies_and_expect_continue_work() {
     let (cluster, address) = start_one_member();
-    // As `curl -T - http://...` does.
+    // `curl -T - http://...` sends such a request.
     let mut socket = connect(address);
     let head =
         "PUT /keys/C HTTP/1.1\r\nHost: h\r\nAccept: */*\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n";

@@ -176,7 +176,8 @@ fn the_tab_key_completes_keys_folder_by_folder() {
     for (keys, shown) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
-        // The keys that one completion fetches all begin with `a`. It must not insert `a`, because `b` exists too.
+        // Completion fetches only the first keys, which all continue with `a`. It must not insert that `a`, because
+        // `conf/many/b` exists too.
         ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
         ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
@@ -256,7 +257,7 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     terminal.expect(&format!("{key}, {value}\n"));
 }
 
-/// A process on its own pseudo-terminal, and its output.
+/// A process that runs on its own pseudo-terminal. Its output is recorded.
 struct Terminal {
     child: std::process::Child,
     keyboard: File,
@@ -436,7 +437,7 @@ fn a_command_transfers_the_leadership() {
 
 #[test]
 fn the_read_mode_decides_which_member_answers() {
-    for (settings, participant) in [("[node]\nparticipant_read = true\n", "v\n"), ("", "")] {
+    for (settings, expected_stdout) in [("[node]\nparticipant_read = true\n", "v\n"), ("", "")] {
         let cluster = Cluster::start(3, settings);
         cluster.leader();
         cluster.ios(&["put", "k", "v"]);
@@ -444,12 +445,12 @@ fn the_read_mode_decides_which_member_answers() {
         assert_eq!(get("leader").stdout, b"v\n");
         let answer = get("participant");
         let reported = String::from_utf8(answer.stderr).unwrap();
-        assert_eq!(String::from_utf8(answer.stdout).unwrap(), participant, "{reported}");
+        assert_eq!(String::from_utf8(answer.stdout).unwrap(), expected_stdout, "{reported}");
         assert_eq!(
             reported.contains("this member does not answer participant reads; participant_read = true"),
-            participant.is_empty()
+            expected_stdout.is_empty()
         );
-        assert_eq!(answer.status.code(), Some(if participant.is_empty() { 4 } else { 0 }));
+        assert_eq!(answer.status.code(), Some(if expected_stdout.is_empty() { 4 } else { 0 }));
         // Followers learn of the commit with the next heartbeat. Until then a stale read might not find the key.
         eventually("a stale read sees the write", || get("stale").stdout == b"v\n");
         assert_eq!(cluster.command(&["put", "k", "w", "--read", "stale"]).output().unwrap().status.code(), Some(2));
@@ -480,7 +481,7 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
 }
 
 #[test]
-fn bench_measures_a_put_next_to_a_synced_write() {
+fn bench_compares_a_put_with_a_synced_write() {
     let root = tempfile::tempdir().unwrap();
     let bench = |what: &[&str]| {
         let mut command = Command::new(IOS);

@@ -25,7 +25,7 @@ fn keys_written_through_the_json_gateway_are_visible_to_ios() {
     let (status, written) = post(follower, "/v3/kv/put", r#"{"key": "YQ==", "value": "MQ=="}"#);
     assert!(status == 200 && written.contains(r#""revision":"2""#), "{status} {written}");
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
-    // The largest value, which is a third longer in base64.
+    // A value of the maximum size is accepted, although base64 makes it a third longer.
     let largest = "AAAA".repeat((3 << 19) / 3);
     let (status, _) = post(follower, "/v3/kv/put", &format!(r#"{{"key": "Yg==", "value": "{largest}"}}"#));
     assert_eq!(status, 200);
@@ -55,7 +55,7 @@ fn a_watch_in_json_gets_events_as_they_come() {
     wait_for(r#""value":"MQ=="}}]}}"#);
 }
 
-/// `kubeadm` 1.34 reads `/version`, and refuses anything below 3.5.24.
+/// `kubeadm` 1.34 reads `/version`, and refuses an etcd older than 3.5.24.
 #[test]
 fn the_version_of_etcd_is_current_and_can_be_set() {
     for (settings, version, cluster_version) in

@@ -105,7 +105,7 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     assert_eq!((json["pairs"].as_array().unwrap().len(), &json["more"]), (KEYS, &false.into()));
     assert_eq!(json["pairs"][KEYS - 1]["value"], (KEYS - 1).to_string());
 
-    // A list that shares a request with other commands gets only its first page, and an error says so.
+    // If `print` shares a request with other commands, it prints only the first page, and then an error.
     let output = run(&cluster, &[], b"count; print\n");
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.starts_with("100000; k00000, 0\n") && text.contains("error: the remaining keys"), "{:.200}", text);
@@ -152,16 +152,17 @@ fn paginated_list_is_consistent() {
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
-    // Both keys always have the same value. The writer thread ends when the client process does.
+    // `a` and `z` are on the first and the last page, and always have equal values. The thread ends when the `writer`
+    // process does.
     let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
-    let mut seen = Vec::new();
-    while seen.len() < 3 {
+    let mut seen_values = Vec::new();
+    while seen_values.len() < 3 {
         let (stdout, stderr, code) = ios(&cluster, &["ls"]);
         assert_eq!((code, &stderr[..]), (0, ""));
         let value = |key: &str| stdout.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned);
         assert_eq!(value("a, "), value("z, "));
-        seen.extend(value("a, "));
-        seen.dedup();
+        seen_values.extend(value("a, "));
+        seen_values.dedup();
     }
     writer.kill().unwrap();
     writer.wait().unwrap();

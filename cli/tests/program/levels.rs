@@ -2,7 +2,7 @@
 
 use crate::{fixture::Cluster, members::Load};
 
-/// Restarts a member so that it supports the feature level `level`.
+/// Restarts a member with `level` as the highest feature level that it supports.
 fn restart(cluster: &mut Cluster, id: u8, level: u8) {
     cluster.kill(id);
     cluster.start_member_with_setup(id, &format!("export IOS_NODE_LEVEL={level}"));

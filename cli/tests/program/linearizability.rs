@@ -1,4 +1,4 @@
-//! Linearizability under failures: eight clients use three members that are killed and stopped again and again. Their
+//! Linearizability under failures: eight clients use three members that are repeatedly killed and paused. The clients'
 //! history is linearizable, and no acknowledged write is lost after all three members are killed at once.
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
@@ -28,7 +28,7 @@ use std::{
 
 const CLIENTS: u64 = 8;
 const KILLS: usize = 5;
-/// Small segments, so that the log needs several; short timeouts, so that five elections take little time.
+/// Segments are small, so that the log spans several. Timeouts are short, so that five elections take little time.
 const SETTINGS: &str = "
 [timing]
 heartbeat = \"40ms\"
@@ -113,7 +113,7 @@ impl Clients {
         Self { threads: threads.collect(), stop: stop.clone(), done_count: done.clone() }
     }
 
-    /// Waits until every client, on average, has received ten more answers.
+    /// Waits until the clients have completed ten more requests each, on average.
     fn wait_for_progress(&self) {
         let goal = self.done_count.load(Ordering::Acquire) + 10 * CLIENTS;
         eventually("clients get answers", || {
@@ -139,7 +139,7 @@ struct Worker {
     client: Driver,
     clock: Clock,
     history: History,
-    /// Keys whose only write was acknowledged, so they must survive.
+    /// Keys that must survive: each was written once, and that write was acknowledged.
     acknowledged_keys: Vec<String>,
     rng_state: u64,
     request_count: u64,

@@ -1,5 +1,5 @@
-//! Disk replacement: a member that has lost its disk rejoins with an empty disk, which replaces the lost one as a
-//! voter.
+//! Disk replacement: a member that has lost its disk rejoins with an empty one. The new disk then votes in place
+//! of the lost one.
 
 use crate::fixture::{
     Cluster, IOS, eventually,

@@ -63,7 +63,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
+fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
     assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
@@ -81,14 +81,13 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
         cluster.start_member(id);
         assert_eq!(cluster.wait(id), Some(0), "a removed member does not run again");
     }
-    // The configuration file still lists the removed members.
+    // The health check passes although the configuration file still lists the removed members.
     cluster.ios(&["health"]);
     leaving.into_iter().for_each(|id| cluster.remove_machine(id));
     let remaining = voters(&cluster);
     assert!(remaining.len() == 3 && leaving.iter().all(|id| !remaining.contains(id)), "{remaining:?}");
 
-    // Any two of the three members form a quorum. Each restarts with a configuration file that lists the current
-    // members.
+    // A write succeeds while any one of the three members is down. The configuration file now lists only these three.
     for id in remaining {
         cluster.kill(id);
         cluster.ios(&["put", "a", "1"]);
@@ -96,7 +95,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
     }
     load.finish(&cluster);
 
-    // `ios recover` must not overlook a running member that the configuration file does not list.
+    // `ios recover` must notice a running member even if the configuration file does not list it.
     cluster.kill(3);
     cluster.remove_machine(4);
     let (code, why) = refusal(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);

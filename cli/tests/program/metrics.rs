@@ -29,10 +29,11 @@ fn parse_sample(line: &str) -> (&str, &str, f64) {
     (name, labels, value)
 }
 
-/// Metric families by name: each has its type and its samples, which are keyed by name suffix and labels.
+/// The type and the samples of each metric family, by name. The key of a sample is its name suffix (such as `_count`)
+/// followed by its labels.
 type Families = BTreeMap<String, (String, BTreeMap<String, f64>)>;
 
-/// Checks every line of a page and parses it.
+/// Parses the text of `/metrics`, and checks the format of every line.
 fn parse_metrics(page: &str) -> Families {
     let mut families = Families::new();
     let mut current = String::new();
@@ -104,7 +105,8 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// A page with every metric. The HTTP response counter appears only after the first response.
+/// The text of `/metrics` with every metric present. Sends another request first, because the HTTP response counter
+/// appears only after the first response.
 fn complete_page(address: SocketAddr) -> String {
     get(address, "/livez");
     get(address, "/metrics").1

@@ -1,5 +1,5 @@
-//! One endpoint is enough: a client that knows a single follower finds the leader, and continues when either of them
-//! dies.
+//! One endpoint is enough: a client that knows a single follower finds the leader. The client keeps working when that
+//! follower or the leader dies.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::driver::Driver;

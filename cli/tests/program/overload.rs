@@ -1,4 +1,4 @@
-//! Retries of requests that wait for a quorum do not duplicate log entries.
+//! A request enters the log only once, even if it is retried while it waits for a quorum.
 
 use crate::fixture::{Cluster, http::ask};
 use rustix::process::Signal;

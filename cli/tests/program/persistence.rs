@@ -1,4 +1,4 @@
-//! Every persistence mode: a member that is killed three times keeps all acknowledged writes, across many segments.
+//! In every persistence mode, a member keeps all acknowledged writes when it is killed. The writes span many segments.
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::Driver;
@@ -11,7 +11,7 @@ use iosdb_server::Persistence;
 use iosdb_store::{Operation, encode};
 use std::fs;
 
-/// The number of writes between two kills, which is far more than a segment holds.
+/// The number of writes between two kills. They fill several segments.
 const WRITES: usize = 60;
 
 #[test]

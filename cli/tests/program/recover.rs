@@ -1,4 +1,4 @@
-//! `ios recover` with real members, whose disks are destroyed.
+//! `ios recover` on a real cluster that has lost its quorum.
 
 use crate::fixture::{
     Cluster, IOS,

@@ -34,7 +34,7 @@ fn multi_thread_runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap()
 }
 
-/// Runs a test as a spawned task, which must be `Send`, on each scheduler.
+/// Runs a test on Tokio's current-thread and multi-thread schedulers. The test is spawned, so it must be `Send`.
 fn on_both_schedulers<F: Future<Output = ()> + Send + 'static>(test: impl Fn() -> F) {
     for runtime in [Builder::new_current_thread().enable_time().build().unwrap(), multi_thread_runtime()] {
         let task = runtime.spawn(test());
@@ -114,7 +114,7 @@ fn dropped_proclamation_does_not_affect_the_next_one() {
 }
 
 #[test]
-fn slow_stream_gets_every_change_and_ends_with_its_store() {
+fn slow_stream_gets_every_change_and_ends_when_its_store_is_closed() {
     async fn test(store: Store) {
         let mut watch = store.watch("big/").await.unwrap();
         // Writes three times as many bytes as the watch's flow-control credit, while nobody reads the watch.
@@ -157,7 +157,8 @@ struct Load {
     acknowledged_writes: AtomicUsize,
 }
 
-/// Increments each key once, so a write that is executed twice leaves the value 2.
+/// Writes until the load is stopped, and drops some of the futures early. Each write increments a new key, so a write
+/// that is executed twice leaves the value 2.
 async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String, ObservedOutcome)> {
     let (mut rng, mut writes) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     while !load.stop.load(Ordering::Relaxed) {
@@ -202,7 +203,7 @@ fn dropped_futures_lose_and_repeat_no_write_during_failovers() {
     }
     load.stop.store(true, Ordering::Relaxed);
     let writes: Vec<_> = tasks.into_iter().flat_map(|task| runtime.block_on(task).unwrap()).collect();
-    // This waits for the writes of dropped futures too.
+    // `close` waits for all outstanding writes, even if their futures were dropped.
     runtime.block_on(store.close());
 
     let reader = iosdb_client::Store::new(cluster.client_addresses(), TIMEOUT).unwrap();

@@ -42,7 +42,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
 }
 
 #[test]
-fn short_timeout_gets_a_free_lock_and_leaves_the_queue_of_a_held_one() {
+fn zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_for_a_held_one() {
     let (_cluster, store) = one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
     let _held = attempt().unwrap();
@@ -118,7 +118,7 @@ fn an_election_shows_its_leaders_one_after_the_other() {
         assert!(ada.resign());
         bob.join().unwrap()
     });
-    // There may have been no leader for a moment.
+    // Skips `None`, because there may have been no leader between Ada and Bob.
     assert_eq!(leaders.find(Option::is_some).unwrap().as_deref(), Some("bob"));
     store.delete(bob.key()).unwrap();
     bob.wait_until_lost();

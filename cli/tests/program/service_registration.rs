@@ -7,7 +7,7 @@ use crate::{
 use rustix::process::Signal;
 use serde_json::Value;
 
-/// The key `web` with its value and lease.
+/// The JSON that `ios get web` prints. It includes the value and the lease.
 fn web_entry(cluster: &Cluster) -> Value {
     serde_json::from_slice(&cluster.command(&["get", "web", "-o", "json"]).output().unwrap().stdout).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Signal handling of long-running commands: ignored signals stay ignored, and reload signals stop no command.
+//! Signal handling of long-running commands: ignored signals stay ignored, and the reload signals (SIGHUP, SIGUSR1,
+//! SIGUSR2) do not stop `ios`.
 
 use crate::{
     claims::{RunningCommand, command, one_member, wait_for_lines},

@@ -47,7 +47,7 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     let mut load = Command::new(IOS);
     clean(&mut load);
     load.args(["bench", "run", "--clients", "8", "--seconds", "1", "--endpoints", &endpoint]);
-    // Each index logs about 2 KB, and the buffer holds 1 MiB. A busy machine needs more rounds to fill it.
+    // Runs the load until the logger's 1 MiB buffer overflows. The member logs about 2 KB for each applied index.
     while cluster.status(0).is_none_or(|status| status.applied.0 < 1500) {
         assert!(load.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
     }
@@ -154,7 +154,7 @@ fn member_warns_about_a_loopback_peer_address() {
         SingleMember::new(|single| {
             let own_section =
                 format!("[[member]]\nid = 0\npeer = \"localhost:{{}}\"\nclient = \"{}\"\n", single.client);
-            // Outgoing connections take ports from 32768 on, and other tests use ports from 20000 to 30000.
+            // A port below 20000 avoids conflicts: other tests use 20000 to 30000, and ephemeral ports start at 32768.
             own_section.replace("{}", &(10_000 + std::process::id() % 10_000).to_string()) + peers
         })
     };

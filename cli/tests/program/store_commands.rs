@@ -163,7 +163,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     fs::write(&file, &exported.stdout).unwrap();
     let export_path = file.to_str().unwrap();
 
-    // Keys that are not in the file: before, between and after its keys.
+    // The new cluster gets extra keys that sort before, between and after the exported keys.
     let extra_puts: String = (0..1500).map(|key| format!("put a{key:04} 1\n")).collect();
     assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
     check(&new, &["import", export_path], "3001 keys written\n", 0);
@@ -181,7 +181,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     assert!(shown.contains(" of 60s left\nk0007\nk0009\nk1500\n"), "{shown}");
     assert!(shown.contains(" of 70s left\nk0010\n"), "{shown}");
 
-    // A partial export, through a pipe. Other keys stay.
+    // An export of one prefix is imported through a pipe. Keys outside the prefix are kept.
     let partial_export = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
     let output = ios_with_stdin(&new, &["import", "--replace"], &partial_export);

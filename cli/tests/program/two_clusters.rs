@@ -18,11 +18,11 @@ use std::{
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
-/// In each cycle of this many runs, the cluster briefly loses its quorum twice: once because a member hangs, and once
-/// because a member restarts.
+/// The faults repeat after this many runs. In each cycle, the cluster briefly loses its quorum twice: first a member
+/// hangs, and then it restarts.
 const FAULT_CYCLE: u32 = 10;
 
-/// A cluster of three whose first member is dead, and a cluster of one at the address of that member.
+/// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the address of n0.
 fn ours_and_foreign() -> (Cluster, Cluster) {
     let mut ours = Cluster::start(3, "");
     ours.leader();

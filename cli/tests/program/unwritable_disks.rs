@@ -19,8 +19,8 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
         let cluster = Cluster::start(members, "");
         cluster.ios(&["put", "kept", "1"]);
         (0..members).for_each(|id| delete_data(&cluster, id));
-        // If the leader of the three-member cluster steps down now, no new one can be elected. So only stale reads are
-        // certain to succeed.
+        // Only stale reads are certain to succeed: if the leader of the three-member cluster steps down now, no new
+        // leader can be elected.
         let read_kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
         assert_eq!(read_kept(), "1\n");
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);

@@ -81,7 +81,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
 }
 
 #[test]
-fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
+fn exec_command_runs_at_the_start_and_changes_during_a_run_are_coalesced() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "1"]);
     let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// For each top-level module, the other top-level modules that it uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Without a cycle, a reader can understand the modules of a crate one after the other. Imports in tests are ignored.
+/// Reports import cycles, which keep a reader from understanding one module at a time. Imports in tests are ignored.
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {
@@ -64,7 +64,8 @@ fn tokens(text: &str) -> Vec<&str> {
     tokens
 }
 
-/// The first segment of every path that starts at the crate root, in a module that is `depth` levels below the root.
+/// Finds the paths that start at the crate root, and returns the first segment of each. `tokens` come from a module
+/// `depth` levels below the root.
 fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let prefixes = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];
     let mut names = Vec::new();

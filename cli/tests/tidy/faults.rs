@@ -8,14 +8,14 @@ pub const PAGE: &str = "docs/prototype-faults.md";
 /// Number of faults on the page. A fault is never removed from the page, because it could come back.
 pub const FAULT_COUNT: usize = 23;
 
-/// One row of the table: the regression tests of a fault, and how it was reintroduced to check that they catch it.
+/// The table row of one fault. It lists the regression tests, and says how the fault was reintroduced to check them.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,
     reintroduction: &'a str,
 }
 
-/// Checks that the page and the source tree have the same tests.
+/// Checks that the tests on the page exist, and that the page lists every test named after a fault.
 pub fn prototype_faults(tree: &Tree) -> Vec<String> {
     let page = tree.files.get(PAGE).map_or("", String::as_str);
     let rows: Vec<Row> = page.lines().filter_map(parse_row).collect();

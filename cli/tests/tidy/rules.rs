@@ -137,7 +137,7 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The protocol moves batches of bytes and must not know what they mean: `Node` alone is generic over a service.
+/// The protocol treats batches as opaque bytes: only `Node` is generic over a service.
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     const PROTOCOL_FOLDERS: [&str; 4] =
         ["core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
@@ -166,7 +166,7 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A crate must not have its own linter configuration, which would replace the root's, including its bans.
+/// A crate must not have its own linter configuration. It would replace the workspace's, and so lift the bans there.
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
@@ -208,7 +208,7 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     for (name, manifest) in &members {
         let mut used: BTreeSet<String> =
             dependencies(manifest).map(|(used, _)| used).filter(|used| names.contains(used.as_str())).collect();
-        // The tests of the core may run nodes with the store. Cargo refuses any other cycle.
+        // The core's tests may depend on the store. Cargo refuses such a cycle for anything but tests.
         if name == "iosdb-core" {
             used.remove("iosdb-store");
         }
@@ -270,8 +270,9 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The CI script `.ci/run` must run the commands of the README. There are two exceptions. `ios dev` runs until it is
-/// stopped, so it has its own test. The comparison with other systems must run, but may have different arguments.
+/// The CI script `.ci/run` must run the commands of the README, with two exceptions:
+/// - `ios dev` runs until it is stopped, so it has its own test.
+/// - CI may pass different arguments to the benchmark that compares Ios with other systems.
 pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);
@@ -305,7 +306,7 @@ fn members(tree: &Tree) -> Vec<(String, toml::Table)> {
     members
 }
 
-/// All dependencies of a package, those of its tests included.
+/// All dependencies of a package, including dev-dependencies and build-dependencies.
 fn dependencies(manifest: &toml::Table) -> impl Iterator<Item = (String, &toml::Value)> {
     let kinds = ["dependencies", "dev-dependencies", "build-dependencies"].into_iter();
     let tables = kinds.filter_map(|kind| manifest.get(kind)).filter_map(toml::Value::as_table);

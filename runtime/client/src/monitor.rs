@@ -1,4 +1,4 @@
-//! A value that the background thread updates and that futures wait for: a condition variable for async code.
+//! A condition variable for async code: the background thread updates a value, and futures wait for it.
 
 use std::{
     collections::BTreeMap,

@@ -60,7 +60,7 @@ pub struct EditOutcome {
 #[derive(Debug)]
 pub struct Operator {
     cluster: ClusterId,
-    /// The given endpoints and the client addresses of all known members. The leader's address comes first.
+    /// The addresses passed to `connect`, and the client addresses of all known members. The leader's comes first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
     errors: Vec<String>,
@@ -80,7 +80,7 @@ impl Operator {
         Ok(Self { cluster, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
     }
 
-    /// Returns the leader's roster. If no leader is found, returns the roster of a member in the latest epoch.
+    /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
         let (mut newest, mut index): (Option<Roster>, usize) = (None, 0);
         self.errors.clear();

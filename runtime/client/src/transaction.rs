@@ -135,8 +135,8 @@ impl Operation {
         store::Operation::put_with_lease(key.as_ref(), value.as_ref(), lease).into()
     }
 
-    /// Creates a unique key that begins with `prefix`. Keys that are created later sort after it, as the items of a
-    /// queue do.
+    /// Creates a unique key that begins with `prefix`. Such keys sort in the order of their creation, so they can form
+    /// a queue.
     pub fn put_sequential(prefix: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         store::Operation::PutSequential { prefix: prefix.as_ref(), value: value.as_ref(), lease: LeaseId::NONE }.into()
     }
@@ -188,7 +188,8 @@ pub struct Committed {
 pub enum OperationResult {
     /// The entries that a read has found.
     Found(Vec<Entry>),
-    /// The result of a put. `previous` is set only if an operation of the crate `iosdb-store` has asked for it.
+    /// The result of a put. `previous` is set only if the put asked for it. Only an operation that is built with the
+    /// crate `iosdb-store` can ask.
     Written { previous: Option<Entry> },
     /// The number of deleted keys. `previous` is filled only on request, as for a put.
     Deleted { count: u64, previous: Vec<Entry> },

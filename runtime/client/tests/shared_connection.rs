@@ -1,4 +1,4 @@
-//! Tests of two client sessions on one connection to a scripted node that answers only one of them.
+//! Tests of two client sessions (lanes) that share a connection. A scripted node decides which of them gets answers.
 
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
@@ -119,8 +119,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         pending.len() == 1
     });
 
-    // One lane gets a response now and then; the other gets none, and leaves the connection. That lane must not use the
-    // connection again.
+    // One lane gets a response now and then; the other gets none, and leaves the connection. After leaving, it must not
+    // use that connection again.
     run_until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)

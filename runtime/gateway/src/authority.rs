@@ -8,11 +8,12 @@
 //! ```text
 //! frame  length u24  type u8  flags u8  stream u32  payload
 //! ```
-//! The filter changes only frames that begin a request. It also records whether a request was cancelled. The headers
-//! are compressed (HPACK): a field is either the index of an earlier one, or a name and a value, which both sides then
-//! remember. So only the first request of a connection spells out the authority. The constant is no longer than what
-//! it replaces, so the server evicts no field from its table before the client does, and every index has the same
-//! meaning for both.
+//! The filter changes only frames that begin a request. It also records whether a request was cancelled.
+//!
+//! The headers are compressed (HPACK). A field is sent either in full, or as an index into a table of earlier fields
+//! that both sides keep. So only the first request of a connection spells out the authority. The constant is never
+//! longer than the authority that it replaces. So the server evicts no field from its table before the client does, and
+//! every index has the same meaning for both.
 
 use bytes::{BufMut, BytesMut};
 use http::uri::Authority;
@@ -90,7 +91,7 @@ impl AuthorityFilter {
         }
     }
 
-    /// Whether a `RST_STREAM` frame has passed since the last call.
+    /// Whether a `RST_STREAM` frame has arrived since the last call.
     pub fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }

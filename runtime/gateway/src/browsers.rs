@@ -4,15 +4,15 @@
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
-//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Those present must indicate the same origin,
-//!   and a write needs at least one: an `<img>` on a no-referrer page can send a GET with none of them.
+//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each one that is present must indicate the same
+//!   origin. A write needs at least one, because an `<img>` on a no-referrer page can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
 //!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be an IP address,
 //!   which no page can rebind, or a name from the configuration.
 //!
 //! Programs are not restricted, because they can send any `Host` when they connect through a load balancer or a service
 //! name. Browsers are told apart from programs by `Accept-Language`, which every browser sends and a page cannot
-//! remove. The `fetch` of Node.js and Deno sends such headers too, but in combinations that no page can cause.
+//! remove. The `fetch` of Node.js and Deno also sends browser headers, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
 use iosdb_core::service::Access;
@@ -65,7 +65,7 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
 }
 
-/// Refuses a request for data that a browser sent for a page of another site. The error is the reason.
+/// Refuses a read or write if a browser sent it on behalf of another site's page. The error gives the reason.
 pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Access) -> Result<(), String> {
     if !is_from_browser(request) {
         return Ok(());
@@ -133,13 +133,13 @@ mod tests {
 
     #[test]
     fn fetch_outside_a_browser_is_a_program() {
-        let node = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
-        assert_eq!((permitted("GET", node), permitted("POST", node)), (BOTH, BOTH));
-        // A page that has rebound its name can send the same GET.
+        let node_js = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
+        assert_eq!((permitted("GET", node_js), permitted("POST", node_js)), (BOTH, BOTH));
+        // Deno's GET is refused, because a page could send the same GET after DNS rebinding.
         let deno = "Host: ios.prod.svc\r\nAccept-Language: *\r\n";
         assert_eq!((permitted("GET", deno), permitted("POST", deno)), (NONE, BOTH));
         for page in ["Sec-Fetch-Site: same-origin\r\n", "Origin: http://ios.prod.svc\r\n"] {
-            assert_eq!(permitted("POST", &format!("{node}{page}")), NONE, "{page}");
+            assert_eq!(permitted("POST", &format!("{node_js}{page}")), NONE, "{page}");
         }
     }
 

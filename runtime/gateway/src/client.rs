@@ -61,7 +61,7 @@ impl CallError {
         Self::new(Code::OutOfRange, COMPACTED.text)
     }
 
-    /// Whether the error means that the server is unavailable, regardless of the request.
+    /// Whether the call failed because the server is unavailable, rather than because of the request.
     pub fn is_unavailable(&self) -> bool {
         self.code == Code::Unavailable
     }

@@ -30,7 +30,7 @@ pub enum Scope {
 /// A connection whose protocol is detected from its first bytes.
 pub(crate) struct Connection {
     pub scope: Scope,
-    /// The client's address and user, and the user agent of its last request.
+    /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
     /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,

@@ -20,8 +20,8 @@ use std::collections::VecDeque;
 
 /// Largest body of a request. In JSON, a message can be a third larger than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
-/// Largest body of a request at the monitoring address. No request there needs a body, but a small body is accepted, so
-/// that a misdirected call gets an error that points to the right address.
+/// Largest body of a request at the monitoring address. No request there needs a body. A small one is accepted anyway,
+/// so that a misdirected call can be told the right address.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;

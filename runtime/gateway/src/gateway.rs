@@ -26,8 +26,8 @@ use std::{
     rc::Rc,
 };
 
-/// Maximum bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver
-/// reads in one turn does not bound this work.
+/// Maximum bytes that one [`Gateway::turn`] decompresses. The driver's limit on bytes read does not bound this work,
+/// because gzip data can expand a thousandfold.
 const DECOMPRESSED_BYTES_PER_TURN: usize = 4 << 20;
 
 /// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
@@ -235,7 +235,7 @@ impl Gateway {
         self.refused_calls
     }
 
-    /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver enforces the limit by closing
+    /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total by closing
     /// connections.
     pub fn memory(&self) -> usize {
         self.connection_memory + self.calls.memory()
@@ -320,7 +320,7 @@ impl Gateway {
         self.calls.deadline()
     }
 
-    /// Appends the gateway's requests to the inputs of the node. They come on [local](ConnectionId::is_local)
+    /// Appends the gateway's requests to the inputs of the node. They use [local](ConnectionId::is_local)
     /// connections, all of which belong to the gateway.
     pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {
         self.calls.take_inputs(node);
@@ -395,7 +395,7 @@ impl Gateway {
     fn advance(&mut self, now: Time, number: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
-        // Do not answer the preface while starting: a gRPC client would then send calls here, and such a client does
+        // Do not answer the preface while starting: a gRPC client would then send its calls to this member, and would
         // not retry a refused write.
         let is_premature = connection.has_pending_http2_preface()
             && !self.calls.has_member_started()

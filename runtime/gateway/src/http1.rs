@@ -180,7 +180,7 @@ impl Http1Connection {
             .half_close(true)
             .title_case_headers(true)
             .max_header_size(HEAD_BYTES_MAX)
-            // `hyper` never shrinks its buffers. So it reads in small pieces, and does not copy responses.
+            // `hyper` never shrinks its buffers. So make it read in small pieces, and not copy responses.
             .max_buf_size(2 * HEAD_BYTES_MAX)
             .writev(true)
             .serve_connection(pipe.clone(), Handler(current.clone(), body_max));

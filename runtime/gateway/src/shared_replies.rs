@@ -4,7 +4,7 @@
 //! client would need new memory from the system. The system zeroes that memory first, and a virtual machine may have to
 //! get it from its host. That takes milliseconds, during which no client is served.
 //!
-//! Sharing affects only speed: the limits count each reply in full.
+//! Sharing affects only speed: the memory limits count each reply in full.
 
 use bytes::Bytes;
 use std::{
@@ -46,7 +46,7 @@ impl SharedReplies {
             [HEADER_TAG, length @ ..0x80, ..] => 2 + usize::from(length),
             _ => 0,
         };
-        // A slice would keep the whole message in memory.
+        // Copy the header, because a slice would keep the whole message in memory.
         let header = message.split_to(header_length).to_vec();
         let body = self.find(&message).unwrap_or_else(|| self.insert(message));
         (header, Bytes::from_owner(Body(body)))

@@ -1,4 +1,4 @@
-//! The member's state that the gateway can read without a request.
+//! The part of the member's state that the gateway can read without sending the node a request.
 
 use iosdb_core::{
     NodeId, Revision,

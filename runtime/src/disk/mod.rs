@@ -1,8 +1,10 @@
 //! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
 //! There are two worker threads. Each performs one operation at a time, and wakes the event loop when the operation is
-//! done. One writes the journal, in group commits. The layout worker creates and removes files and writes snapshots:
-//! zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements must not wait for it.
+//! done. The journal worker performs group commits. The layout worker creates and removes files and writes snapshots.
+//! They are separate because zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements
+//! must not wait for it.
+//!
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
 //! operations stay in order.
 //!
@@ -111,7 +113,7 @@ impl Disk {
         })
     }
 
-    /// Whether all writes are blocked, and retried until the data directory accepts them.
+    /// Whether all writes are blocked. They are retried until the data directory accepts them.
     pub fn is_blocked(&self) -> bool {
         self.health.is_blocked()
     }

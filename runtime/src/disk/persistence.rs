@@ -44,7 +44,7 @@ impl Persistence {
         }
     }
 
-    /// The flags to open a file with for writes through the page cache.
+    /// The `open` flags for a file that is written through the page cache.
     pub(super) fn flags(self) -> OFlags {
         match self {
             Persistence::Odsync => OFlags::DSYNC,

@@ -10,7 +10,7 @@ pub(super) const BOUNDS_US: [u64; 14] =
 /// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
 const SAMPLES_PER_WINDOW: u64 = 2048;
 
-/// Slow group commits stop affecting the percentile this long after the last one.
+/// After this long without a slow group commit, earlier slow ones stop affecting the percentile.
 const SLOW_EXPIRY: Span = Span::secs(300);
 
 /// Group commits, counted by duration.
@@ -57,10 +57,10 @@ impl SyncTimes {
         let count: u64 = (0..self.counts.len()).map(recent).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
         let outliers = (count / 100).max(u64::from(count > 2));
-        let mut slower = count;
+        let mut slower_count = count;
         let bound = BOUNDS_US.iter().enumerate().find(|(bucket, _)| {
-            slower -= recent(*bucket);
-            slower <= outliers
+            slower_count -= recent(*bucket);
+            slower_count <= outliers
         });
         Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }

@@ -5,12 +5,13 @@
 //! - a file created by the journal was unlinked, or replaced by another file of the same name; or
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
-//! Each rule compares the file behind a name with the file behind the open handle, both as they are *now*, by device
-//! and inode. Cached inode numbers are not reliable: they change where a file system copies a file before its first
-//! write (overlayfs). The second rule applies only if neither path leads to the directory. If the directory or one
-//! above it is renamed, the system reports the new path (`/proc/self/fd`), and a bind mount shows the same inode. If
-//! the file system is unmounted lazily, or another is mounted over it, the reported path leads elsewhere. Errors
-//! unrelated to names (no permission, no `/proc`, no memory) are ignored.
+//! Each rule compares the *current* device and inode of the path with those of the open handle. Cached inode numbers
+//! are not reliable: on overlayfs, a file is copied before its first write and gets a new number.
+//!
+//! Renaming the directory or an ancestor does not trigger the second rule, because the system reports the new path
+//! (`/proc/self/fd`). Nor does a bind mount, which shows the same inode. A lazy unmount does trigger it, and so does
+//! mounting another file system on top: the reported path then leads elsewhere. Errors unrelated to names (no
+//! permission, no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
 //! time of the directory, which blocks while the file system is frozen. Every fifth check also syncs the directory,
@@ -154,7 +155,7 @@ pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<
     Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
-/// Whether a disk counts as stalled if its last progress was at `since`.
+/// Whether a disk counts as stalled. `since` is the time of its last progress.
 pub(super) fn has_stalled(now: Time, since: Time) -> bool {
     now.since(since) >= STALL_TIMEOUT
 }

@@ -7,9 +7,10 @@
 //! | `PUT` with `If-None-Match: *` | creates the key if it is absent | 200; 412 if it exists |
 //! | `DELETE` | removes the key if it exists | 200 |
 //!
-//! The name is the rest of the path, slashes included, and percent-decoded, so it may contain any bytes. The store
-//! compares values, not revisions, so no other precondition is supported. A request with another precondition is
-//! refused, because ignoring the precondition would be worse.
+//! The name is the rest of the path, slashes included, and percent-decoded, so it may contain any bytes.
+//!
+//! `If-None-Match: *` is the only supported precondition, because the store compares values, not revisions. A request
+//! with any other precondition is refused, so that the precondition is never silently ignored.
 
 use super::{
     command::{Command, ReplyFormat},

@@ -1,6 +1,6 @@
 //! The HTTP routes outside etcd's API: health checks and metrics, keys and values, and text commands.
 //!
-//! There is no compression and no authentication. Every program that can reach an address is allowed to use it;
+//! There is no compression and no authentication. Any program that can connect may use these routes;
 //! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
 
 mod checks;

@@ -15,7 +15,8 @@ const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
-/// The name of the etcd check whose group includes `check`. A member that responds always serves serializable reads.
+/// The name of the etcd check whose group includes `check`. The group of `serializable_read` is empty, because any
+/// member that responds can serve such reads.
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 const COMMAND_TIMEOUT: Span = Span::secs(5);
 
 pub(crate) struct Router {
-    /// At a follower, reads become participant reads, which cost the leader less.
+    /// Whether a follower executes reads as participant reads, which put less load on the leader.
     participant_read: bool,
     version: Version,
     /// The reply format of each command that has no outcome yet.

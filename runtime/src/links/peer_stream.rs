@@ -42,8 +42,8 @@ impl PeerStream {
     }
 
     /// Sends an arbitrary peer message to a client before its connection is closed. From the kind of the frame, the
-    /// client can tell that it used the wrong port. A silent close would look like a proxy in front of a member
-    /// that is down.
+    /// client can tell that it used the wrong port. After a silent close, it could not tell this from a proxy whose
+    /// member is down.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -76,8 +76,8 @@ impl PeerStream {
     }
 
     /// Reads up to the byte limit per connection and loop iteration, and appends the resulting events to
-    /// `events`. An unidentified peer must begin with a message, so that an unknown sender cannot fill the
-    /// send queue with acknowledgements.
+    /// `events`. An unidentified peer must begin with a message. Otherwise an unknown sender could send pieces of bulk
+    /// data until the acknowledgements for them fill the send queue.
     pub(super) fn read(
         &mut self,
         now: Time,

@@ -5,9 +5,8 @@
 //! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
 //! ```
 //!
-//! The member with the higher id connects first. After a second without a link, the other member dials too. It might be
-//! the only one of the two that knows the right address, because a member has moved, or because its peer has not
-//! learned of it yet.
+//! The member with the higher id connects first. After a second without a link, the other member dials too. This helps
+//! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
 //!
 //! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
@@ -74,7 +73,7 @@ pub(crate) struct Peers {
     ready: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
-    /// No deadline is earlier than this time. It is recomputed when it has passed.
+    /// A lower bound on all deadlines. It is recomputed once it has passed.
     next_deadline: Time,
     /// For each peer, the connection that carries its messages.
     links: BTreeMap<NodeId, u64>,
@@ -153,15 +152,16 @@ impl Peers {
         peers
     }
 
-    /// Sets the members to dial, at the given addresses and at those of the configuration file. A learner may be far
-    /// behind in the log, so it also dials the other members in the file. Established links stay.
+    /// Sets the members to dial, at the given addresses and at those of the configuration file. `votes` is false if
+    /// this member is a learner. A learner's list of members may be outdated, so it also dials all other members in the
+    /// file. Established links stay up.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
-        let members_now: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
+        let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
         let other_configured_peers: NodeSet =
             self.configured_addresses.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
-        let mut before = std::mem::take(&mut self.dials);
-        self.reachability.retain(members_now);
-        for peer in members_now.union(other_configured_peers).iter() {
+        let mut old_dials = std::mem::take(&mut self.dials);
+        self.reachability.retain(other_members);
+        for peer in other_members.union(other_configured_peers).iter() {
             // Skip a configured address that now belongs to another member: connecting to it would replace the
             // working link to that member.
             let configured =
@@ -178,13 +178,13 @@ impl Peers {
             if !addresses.is_empty() {
                 let first_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
                 let (last_address, next_at) =
-                    before.remove(&peer).map_or((None, Some(first_at)), |it| (it.last_address, it.next_at));
+                    old_dials.remove(&peer).map_or((None, Some(first_at)), |it| (it.last_address, it.next_at));
                 let next_at = next_at.filter(|_| !is_up);
                 self.dials.insert(peer, Dial { addresses, last_address, attempts: 0, backoff: BACKOFF_MIN, next_at });
             }
         }
         if !votes {
-            // A learner cannot tell which of its known members still exist.
+            // A learner logs no member as unreachable, because it cannot tell which members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
         self.next_deadline = Time::ZERO;
@@ -304,7 +304,7 @@ impl Peers {
     }
 
     /// Sends the queued data. A frame for several peers is sent with a single io_uring call where possible: otherwise
-    /// the first peer to get it might be woken on this processor and delay the others.
+    /// the first receiver might be woken on this processor and delay the remaining sends.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
         self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.batch_write_data()));
@@ -346,7 +346,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Starts the connection attempts that are due, with a name lookup first where the address is a name.
+    /// Starts the connection attempts that are due, or a DNS lookup if the address is a host name.
     fn dial(&mut self, now: Time, registry: &Registry) {
         let is_due = |dial: &Dial| dial.next_at.is_some_and(|at| at <= now);
         let due: Vec<NodeId> = self.dials.iter().filter(|(_, dial)| is_due(dial)).map(|(peer, _)| *peer).collect();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// How long a member may be unreachable before that is logged.
 const GRACE_PERIOD: Span = Span::secs(10);
-/// Longest interval between two lines about the same outage.
+/// Longest interval between two log lines about the same outage.
 const LOG_INTERVAL_MAX: Span = Span::secs(3600);
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Peer {
     address: Option<String>,
     /// `None` while a link exists on which the peer has sent a Hello.
     outage: Option<Outage>,
-    /// Rate-limits the lines about a flapping link.
+    /// Rate-limits the log lines about a flapping link.
     outage_log: LogLimiter,
 }
 

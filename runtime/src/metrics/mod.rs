@@ -67,7 +67,7 @@ impl Registry {
         self.add(name, help, LabeledSeries(series.collect()));
     }
 
-    /// Declares a metric whose value `sample` computes for each scrape.
+    /// Declares a metric that is computed at each scrape, by calling `sample`.
     pub(crate) fn sampled<M: EncodeMetric + TypedMetric>(
         &self,
         name: &str,

@@ -1,5 +1,5 @@
-//! A linearizability checker. It decides whether a store that executes one request at a time could have given the
-//! answers that concurrent clients got.
+//! A linearizability checker. Given the answers that concurrent clients received, it decides whether a store could
+//! have produced them by executing one request at a time.
 //!
 //! ```
 //! use iosdb_checker::history::{Answer, History, Outcome, Verb};

@@ -1,10 +1,10 @@
 //! `ios-chaos abuse`: measures the slowdown of ordinary clients while many badly behaved clients connect to the leader.
 //!
-//! An open-loop load measures latency alternately without and with the abusive clients, so that other load on the
-//! machine affects both measurements alike. The benchmark passes if all of the following hold:
-//! - The 99th percentile does not grow too much, judged by the median of all turns.
+//! Each turn measures the latency of an open-loop load twice: first without the abusive clients, then with them. This
+//! way, other activity on the machine affects both measurements alike. The benchmark passes if all of these hold:
+//! - In the median turn, the abusive clients do not raise the 99th percentile too much.
 //! - Idle connections stay open, and connections that send garbage are closed.
-//! - The member's memory grows by no more than [`ClientLimits::cost`].
+//! - The member's memory grows by no more than [`ClientLimits::memory_bound`] plus an allowance for etcd connections.
 
 mod clients;
 
@@ -134,14 +134,14 @@ fn run_on_cluster(
     let mut baseline = None;
     let (mut turns, mut stats) = (Vec::new(), Vec::new());
     for _ in 0..bench.turns {
-        let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
+        let undisturbed = load::run(&plan, &servers, None, &mut |_, _| {})?;
         baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
         let abusive = AbusiveClients::connect(targets, counts)
             .map_err(|error| CommandError::system("connect the abusive clients", error))?;
-        let with = load::run(&plan, &servers, None, &mut |_, _| {});
+        let disturbed = load::run(&plan, &servers, None, &mut |_, _| {});
         stats.push(abusive.disconnect());
         check()?;
-        turns.push((without, with?));
+        turns.push((undisturbed, disturbed?));
     }
     let memory_growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
     let report = AbuseReport { counts, turns, stats, memory_growth, p99_ratio_max: bench.at_most };
@@ -206,13 +206,14 @@ impl AbuseReport {
     /// The ratio of the 99th percentiles with and without the abusive clients: the median of all turns.
     fn p99_ratio(&self) -> f64 {
         let p99 = |measured: &Measurement| measured.puts.value_at_quantile(0.99).max(1) as f64;
-        let mut ratios: Vec<f64> = self.turns.iter().map(|(without, with)| p99(with) / p99(without)).collect();
+        let mut ratios: Vec<f64> =
+            self.turns.iter().map(|(undisturbed, disturbed)| p99(disturbed) / p99(undisturbed)).collect();
         ratios.sort_by(f64::total_cmp);
         ratios[ratios.len() / 2]
     }
 
-    /// The memory growth in bytes that the abusive clients caused, if known. The other load makes all members grow
-    /// alike, so with several members the smallest growth is subtracted.
+    /// The memory growth in bytes that the abusive clients caused, if known. The ordinary load affects all members
+    /// alike, so with several members this is the largest growth minus the smallest.
     fn abuse_memory_bytes(&self) -> Option<u64> {
         match &self.memory_growth[..] {
             [] => None,
@@ -239,7 +240,8 @@ impl AbuseReport {
     /// A sentence for each exceeded limit.
     fn violations(&self) -> Vec<String> {
         let (counts, stats) = (self.counts, self.combined_stats());
-        let failed: u64 = self.turns.iter().map(|(_, with)| with.not_done.count + with.unknown.count).sum();
+        let failed: u64 =
+            self.turns.iter().map(|(_, disturbed)| disturbed.not_done.count + disturbed.unknown.count).sum();
         let rules = [
             (self.p99_ratio() <= self.p99_ratio_max, "abusive clients slow down other clients too much"),
             (failed == 0, "requests of other clients failed"),
@@ -255,10 +257,9 @@ impl AbuseReport {
         if global.output == Some(Format::Json) {
             return line(self.json());
         }
-        let rows = self
-            .turns
-            .iter()
-            .flat_map(|(without, with)| [("without", &without.puts), ("with abusive clients", &with.puts)]);
+        let rows = self.turns.iter().flat_map(|(undisturbed, disturbed)| {
+            [("without", &undisturbed.puts), ("with abusive clients", &disturbed.puts)]
+        });
         let mut text = times_table(&rows.collect::<Vec<_>>());
         let AbuseStats { idle_still_open, garbage_closed, etcd_garbage_closed, handshakes_closed } =
             self.combined_stats();
@@ -279,9 +280,9 @@ impl AbuseReport {
     }
 
     fn json(&self) -> Value {
-        let turn = |(without, with): &(Measurement, Measurement)| {
-            let [without, with] = [without, with].map(|measured| times_json("put", &measured.puts));
-            json!({"without": without, "with": with})
+        let turn = |(undisturbed, disturbed): &(Measurement, Measurement)| {
+            let [undisturbed, disturbed] = [undisturbed, disturbed].map(|measured| times_json("put", &measured.puts));
+            json!({"without": undisturbed, "with": disturbed})
         };
         let stats = self.combined_stats();
         json!({

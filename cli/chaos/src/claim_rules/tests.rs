@@ -75,7 +75,7 @@ fn early_late_partial_or_missing_lease_expiry_is_detected() {
         let watched = watched(vec![delete(deleted_at[0], "lease/a"), delete(deleted_at[1], "lease/b")]);
         LockAndLeaseRecords { leases: vec![lease], ..LockAndLeaseRecords::default() }.check(&watched, faults)
     };
-    // Revision 50 arrives after 5 seconds.
+    // `watched` delivers revision N at N * 100 ms, so a deletion at revision 50 arrives at 5000 ms.
     assert_eq!(check(lease(4000, 4010, None), [50, 50], &[]), Ok(()));
     assert!(check(lease(4020, 4030, None), [50, 50], &[]).unwrap_err().contains("10ms too early"));
     assert!(check(LeaseUse { found_expired_at: Some(at(4500)), ..lease(4000, 4010, None) }, [50, 50], &[]).is_err());

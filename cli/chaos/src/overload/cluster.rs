@@ -6,8 +6,8 @@ use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
-/// Disables snapshots. A snapshot would use half of a slow disk's throughput for several steps, so the steps
-/// could not be compared.
+/// Disables snapshots. A snapshot would use half of a slow disk's throughput for several load steps, and
+/// their results would not be comparable with the others.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members are killed when this value is dropped.

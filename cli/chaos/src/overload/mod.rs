@@ -35,7 +35,7 @@ use std::{
 const LOAD_FACTORS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for an answer while there is no bottleneck: at the start of the cluster, and after the last step.
+/// Timeout for an answer while nothing is throttled: at the start of the cluster, and after the last step.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
@@ -115,12 +115,12 @@ fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledClus
             (written, refreshing.join().expect("refreshing does not panic"))
         });
         cluster.check()?;
-        // A leader that has stepped down counts as an election, even if no candidate has begun a round yet.
+        // If the leader has stepped down, count one election even if no candidate has begun a round yet.
         let elections = cluster.highest_round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
         steps.push(Step { load, offered_per_second, writes: written?, refreshes, elections });
     }
     cluster.limit(None)?;
-    // Writes that are still queued take effect before this put.
+    // This put is a barrier: writes that are still queued take effect before it.
     reader.put(b"end", b"").map_err(no_answer_error)?;
     let audit = writers.audit(&reader.range(load::KEY_PREFIX).keys().map_err(no_answer_error)?);
     let resource = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 /// The minimum goodput at the highest load, as a fraction of the best step's goodput.
 const GOODPUT_SHARE_MIN: f64 = 0.8;
 const REFRESH_LATENCY_MAX: Span = Span::secs(1);
-/// The maximum share of a step's writes with an unknown outcome. Excess writes must be refused, not left to time out.
+/// At most this share of a step's writes may have an unknown outcome. An overloaded cluster must refuse writes, not let
+/// them time out.
 const UNKNOWN_SHARE_MAX: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -12,7 +12,7 @@ fn measure(bottleneck: &str) {
     let report = report(&output);
     let has_passed = report["violations"].as_array().unwrap().is_empty();
     assert_eq!(output.status.code(), Some(if has_passed { 0 } else { 8 }), "{report}");
-    // A thrifty leader may alternate between its two links, which can double the capacity.
+    // A leader that sends each batch to only one follower may alternate between them, which can double the capacity.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
     let highest = &report["steps"][4];
     assert!(highest["load"] == 10.0 && highest["window_ns"] == 1_000_000_000, "{report}");

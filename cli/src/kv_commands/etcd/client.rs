@@ -120,7 +120,7 @@ impl EtcdClient {
         Ok(ttls)
     }
 
-    /// Calls a method once per request, with several calls in flight. Returns the result of each call.
+    /// Calls the gRPC method `path` once per request, with several calls in flight. Returns each call's result.
     pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
         let mut results = Vec::new();
         for chunk in requests.chunks(CONCURRENT_CALLS_MAX) {
@@ -128,8 +128,8 @@ impl EtcdClient {
                 chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
-                    // A lost connection fails the whole batch at once. Otherwise each remaining call would wait for the
-                    // timeout.
+                    // If the connection is lost, all calls fail at once, so that the remaining ones do not each wait
+                    // for the timeout.
                     Err(error) if error.is_unavailable() => return Err(error),
                     result => results.push(result),
                 }

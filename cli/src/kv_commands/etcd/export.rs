@@ -77,8 +77,7 @@ struct Comparison {
     /// The revision of Ios that was compared.
     revision: Revision,
     keys: u64,
-    /// Whether the comparison found a difference caused by a client's write. Differences from expired leases do not
-    /// count.
+    /// Whether a client's write has made the stores differ. Differences due to expired leases do not count.
     has_changed: bool,
 }
 
@@ -98,7 +97,7 @@ impl Export<'_> {
             self.etcd.wait(end)?;
             let compared = self.compare()?;
             if !compared.has_changed {
-                // Clients may also hold leases that have no keys attached.
+                // Leases without keys are copied too, because clients may hold them.
                 let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
                 self.grant(leases.into_iter().collect())?;
                 return Ok(compared);
@@ -146,7 +145,7 @@ impl Export<'_> {
     }
 
     /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
-    /// had no lease.
+    /// had no lease: its absence from Ios cannot be due to an expired lease.
     fn delete_before(&mut self, in_etcd: &mut EtcdCursor, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {

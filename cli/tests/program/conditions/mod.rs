@@ -1,4 +1,5 @@
-//! Provokes each condition in the table of `docs/runbook.md`, and checks its metric, log line and finding.
+//! Provokes each condition in the table of `docs/runbook.md`, and checks that it shows in the metrics, in the log and
+//! in the findings of `ios doctor`.
 
 mod alerts;
 
@@ -22,7 +23,8 @@ use std::{
 /// Small segment files, because a faulty disk is slow to create them.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
-/// The text that, according to the runbook, appears in the log and in the finding. Empty for warnings.
+/// The text that the runbook quotes for a condition. It must appear in the log and in the doctor's finding. The text is
+/// empty if the condition is only a warning.
 fn runbook_text(name: &str) -> String {
     let runbook = read("docs/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
@@ -105,7 +107,7 @@ fn faulty_disk_cluster(members: u8, settings: &str) -> Cluster {
     cluster
 }
 
-/// Sets the fault of all disks, in the format that `faulty_disk.c` describes.
+/// Writes the fault file, which all members read. `faulty_disk.c` describes its format.
 fn set_fault(cluster: &Cluster, fault: &str) {
     fs::write(cluster.root.path().join("fault"), fault).unwrap();
 }
@@ -170,7 +172,7 @@ fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    // `etcdctl endpoint health` sends this request in addition to a read. The read still works.
+    // `etcdctl endpoint health` sends a read and this request. Reads still work, so this request must fail.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }
@@ -266,7 +268,7 @@ fn a_full_store_has_an_alarm_that_clears_itself() {
     assert_eq!((health(&cluster, 0), alarms()), ((200, 200, true), Value::Null));
     cluster.ios(&["put", "b", &"v".repeat(85_000)]);
     assert_reported(&cluster, 0, "quota-exceeded");
-    // Clients must still reach the member to delete keys.
+    // The member stays ready, because clients must reach it to delete keys.
     assert_eq!(health(&cluster, 0), (200, 503, false));
     assert_eq!(get(cluster.http_address(0), "/health?exclude=NOSPACE").0, 200);
     assert_eq!(alarms(), json!([{"memberID": "1", "alarm": "NOSPACE"}]));

@@ -1,4 +1,5 @@
-//! Routes responses to the lanes that share a connection. Lanes number their requests independently of each other.
+//! Routes responses to the lanes that share a connection. Each lane is one client session, and numbers its
+//! requests independently of the other lanes.
 //!
 //! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. A
 //! response to a write goes to the lane that last wrote in its session. An invalid response from a node may reach any

@@ -23,7 +23,7 @@ pub(super) struct SharedConnection {
     pub(super) has_unsent: bool,
     /// When the lanes were last notified that data is arriving.
     pub(super) last_notified_at: Time,
-    /// The attached lanes, each with its endpoint for this connection.
+    /// The attached lanes, each with the endpoint id by which it knows this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
     /// Lanes that have detached from this connection and must not be attached again.
     pub(super) detached_lanes: BTreeSet<usize>,
@@ -54,7 +54,7 @@ impl SharedConnection {
     }
 
     /// The socket for a batched read, if data may be available. Returns `None` until the connection is established:
-    /// reading would consume the error of a failed attempt, which is reported only once.
+    /// the socket reports a failed connection attempt only once, and a read would consume that error.
     pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
         if self.is_established { self.stream.pipe().batch_read_socket() } else { None }
     }

@@ -56,7 +56,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// Calls waiting for driver capacity, ordered by the time at which they must leave the queue. A dropped future
+    /// Calls waiting for driver capacity, ordered by deadline, but with lease refreshes first. A dropped future
     /// removes its call, so the queue holds at most one call for each live future.
     calls: BTreeMap<(Time, TaskId), Call>,
     /// The thread takes all pending commands in each iteration.
@@ -145,12 +145,12 @@ impl Worker {
         self.send(Command::RecipeInput { id, input });
     }
 
-    /// See [`Driver::seems_replaced`], as of the last iteration of the thread.
+    /// Whether the cluster seems to have been replaced: [`Driver::seems_replaced`], as of the thread's last iteration.
     pub fn seems_replaced(&self) -> bool {
         self.shared.seems_replaced.load(Ordering::Relaxed)
     }
 
-    /// Finishes all calls, releases what recipes hold, and ends the session, within `timeout`.
+    /// Within `timeout`, finishes all calls, releases the recipes' locks and leases, and ends the session.
     pub async fn close(&self, timeout: Span) {
         self.start_closing(timeout);
         self.thread.closed().await;

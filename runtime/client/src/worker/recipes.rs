@@ -1,4 +1,4 @@
-//! The recipes that run on a store's background thread, such as locks. They share its session and connections.
+//! Runs recipes, such as locks, on a store's background thread. They share the store's session and connections.
 
 use super::TaskId;
 use crate::driver::{Driver, WatchEvent};

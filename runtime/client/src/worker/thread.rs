@@ -111,7 +111,7 @@ impl EventLoop {
         while let Some(event) = self.driver.next_watch_event() {
             let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = &event;
             match self.watches.get(watch) {
-                // Progress reports use no credit, so they would pile up in a watch that nobody reads.
+                // Drop progress reports: they use no credit, so they would pile up in a watch that nobody reads.
                 Some(_) if matches!(&event, WatchEvent::Events { payload, .. } if payload.is_empty()) => {}
                 Some(watch) => watch.update(|events| events.push_back(event)),
                 None => self.recipes.handle_watch_event(&mut self.driver, event),

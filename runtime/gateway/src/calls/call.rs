@@ -156,7 +156,7 @@ impl Call {
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Charges `bytes`, buffered for a later message, to this call's memory until [`Call::release_memory`].
+    /// Counts `bytes` toward this call's memory until [`Call::release_memory`]. They are buffered for a later message.
     pub fn charge_memory(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

@@ -207,7 +207,7 @@ impl Calls {
         let Some(task) = self.tasks.remove(&call) else { return };
         self.leader_required_count -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
-        // Dropping the future may submit requests, so the state must not be borrowed.
+        // Dropping the future may submit requests, so `self.shared` must not be borrowed here.
         drop(task);
         watches.into_iter().for_each(|watch| self.shared.borrow_mut().unwatch(watch));
     }

@@ -116,8 +116,7 @@ impl Call {
         });
     }
 
-    /// Sends the node a request that needs no session, and waits for its response. `request` builds the request from a
-    /// tag.
+    /// Sends a request to the node without a session, and waits for the response. `request` builds it from a tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         match self
             .completion(self.start_request(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))

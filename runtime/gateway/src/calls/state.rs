@@ -16,10 +16,10 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often calls that depend on a leader check whether there is one.
+/// Calls that need a leader check for one at this interval.
 pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
 
-/// An output of the calls for the gateway.
+/// An output that the calls pass to the gateway.
 #[derive(Debug)]
 pub(crate) enum CallOutput {
     Message(CallId, Bytes),
@@ -67,9 +67,9 @@ impl Shared {
         }
     }
 
-    pub fn new_request(&mut self, owner: Recipient) -> RequestId {
+    pub fn new_request(&mut self, recipient: Recipient) -> RequestId {
         self.last_request.0 += 1;
-        self.recipients.insert(self.last_request, owner);
+        self.recipients.insert(self.last_request, recipient);
         self.last_request
     }
 

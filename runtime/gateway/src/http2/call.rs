@@ -18,11 +18,11 @@ use std::{
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
 /// Messages up to this size are sent together with their prefix.
 const COALESCE_MAX: usize = 4 << 10;
-/// Setting up the decompression of a message takes about as long as producing this many bytes.
+/// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
 const GZIP_SETUP_COST: usize = 16 << 10;
 
-/// Whether a request is a gRPC call. Other HTTP clients would mistake the status 200 of a failed gRPC call for
-/// success.
+/// Whether a request is a gRPC call. Only these may get a gRPC response: it has the status 200 even on failure, which
+/// other HTTP clients would mistake for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request
         .headers()
@@ -164,7 +164,7 @@ impl Stream {
             self.deliver(stream, message, events);
         }
         if self.buffer.is_empty() {
-            // The buffer is shared with the messages, and would keep their memory allocated as long as the call runs.
+            // Drop the empty buffer: it shares the messages' allocation, and would keep it alive until the call ends.
             self.buffer = BytesMut::new();
         }
         Ok(())
@@ -220,7 +220,7 @@ impl Stream {
                 Some(reply) => reply,
                 reply => match self.responder.send_response(response_head(), false) {
                     Ok(stream) => reply.insert(stream),
-                    // The client has cancelled the call. That is reported when messages are received.
+                    // The client has cancelled the call. `receive` reports that.
                     Err(_) => return 0,
                 },
             };
@@ -233,7 +233,7 @@ impl Stream {
         sent_bytes
     }
 
-    /// Whether only the result remains to be sent.
+    /// Whether only the call's final status remains to be sent.
     pub fn has_ended(&self) -> bool {
         self.unsent_parts.is_empty() && self.end.is_some()
     }

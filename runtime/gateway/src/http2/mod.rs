@@ -2,7 +2,7 @@
 //! depending on its content type. Plain requests occur because curl, browsers and Go programs use HTTP/2 for everything
 //! over TLS.
 //!
-//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until it makes no more progress, so its
+//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls `h2` until it makes no more progress, so
 //! wakers are not needed.
 //!
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
@@ -10,7 +10,7 @@
 //!
 //! A connection without progress is closed after [`IDLE_TIMEOUT`], unless all its calls are waiting for this member
 //! rather than for the client. So a watch may wait for events indefinitely, but a client that stops reading replies or
-//! sending its request times out.
+//! stops sending its request is timed out.
 
 mod call;
 mod plain;
@@ -45,11 +45,10 @@ const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// How long a connection may make no progress while it has no call, or has a call that is waiting for the client.
+/// How long an idle connection may go without progress. It is idle if it has no call, or a call waits for the client.
 const IDLE_TIMEOUT: Span = Span::secs(300);
-/// Maximum number of requests from one connection that the driver works on at a time. Further requests wait, so that
-/// one connection cannot make the driver render thousands of pages at once, or read thousands of values that the client
-/// never receives.
+/// The driver works on at most this many requests of one connection at a time. Further requests wait. Otherwise one
+/// client could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.
 const DRIVER_REQUESTS_MAX: usize = 32;
 
 enum ConnectionPhase {
@@ -127,7 +126,7 @@ impl Http2Connection {
 
     fn receive_requests(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
         let has_resets = self.has_resets;
-        // While `h2` cannot write, it may not have read the resets yet.
+        // Keep the flag while the pipe is full: `h2` is then blocked on writing, and might not have read the resets.
         self.has_resets &= self.pipe.is_full();
         for (number, stream) in &mut self.calls {
             stream.receive(*number, has_resets, context, events);
@@ -294,7 +293,7 @@ fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
     while !part.is_empty() {
         reply.reserve_capacity(part.len());
         let length = reply.capacity().min(part.len());
-        // An error means that the client has cancelled the stream. That is reported when data is received.
+        // An error means that the client has cancelled the stream. The stream's `receive` reports that.
         if length == 0 || reply.send_data(part.split_to(length), false).is_err() {
             break;
         }

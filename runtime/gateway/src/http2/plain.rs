@@ -91,7 +91,7 @@ impl Stream {
         if self.received_bytes > self.body_max && self.request.take().is_some() {
             self.exchange.refuse_long_body(self.body_max);
         }
-        // A request that is cancelled before it is served must have no effect: a part of its body may be missing.
+        // Always check for a reset before serving a request: the body of a cancelled request may be incomplete.
         if (has_resets || self.request.is_some()) && self.is_reset(context) {
             self.cancel(stream, events);
         }

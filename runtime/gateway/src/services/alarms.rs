@@ -59,7 +59,7 @@ async fn check_writable(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// The alarms, and any failure of the disk, as the `errors` of `Maintenance/Status`.
+/// The `errors` field of `Maintenance/Status`: the alarms, and any disk failure.
 pub(super) fn errors(member: &MemberStatus) -> impl Iterator<Item = String> {
     let alarms =
         active_alarms(member).into_iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind));
@@ -75,7 +75,7 @@ fn active_alarms(member: &MemberStatus) -> Vec<Alarm> {
     alarms
 }
 
-/// A failure of the disk for which etcd has no alarm.
+/// Describes a disk failure other than a full disk. etcd has no alarm for such failures.
 fn disk_error(member: &MemberStatus) -> Option<String> {
     let has_failed = !matches!(member.storage, Storage::Writable | Storage::Full);
     has_failed.then(|| format!("this member cannot write to its disk: {}", member.storage))

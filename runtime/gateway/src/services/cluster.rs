@@ -30,7 +30,7 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
-/// Promotes the learner with this peer address. A request to add a learner changes nothing.
+/// Promotes the learner with this peer address. If the request has `is_learner` set, nothing changes.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
     let has_address = |(_, disk): &(&NodeId, &RosterDisk)| disk.addresses.peer.as_ref() == Some(&peer);
@@ -168,8 +168,8 @@ fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
     roster.voters.iter().chain(new_learners(roster)).map(member).collect()
 }
 
-/// The URL at which etcd clients reach a member. The `client` address has no TLS, so a cluster with TLS never
-/// advertises it.
+/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address. The latter has no
+/// TLS, so a cluster with TLS never advertises it.
 fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
     let scheme = call.scheme();
     let address = addresses.etcd.as_ref().or(addresses.client.as_ref().filter(|_| scheme == "http"))?;

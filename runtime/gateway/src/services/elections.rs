@@ -58,8 +58,8 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
     next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
-/// Sends the current leader, and again whenever the leader or its value changes. Changes in quick
-/// succession may be reported as one.
+/// Reports the current leader, and then every change of the leader or its value. Changes in quick succession may be
+/// reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
     let request: LeaderRequest = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
     let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::etcd_compatible(&request.name)), None);

@@ -30,7 +30,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     if grant.ttl > TTL_MAX {
         return Err(error::TTL_TOO_LARGE);
     }
-    // The protocol counts in seconds, so a TTL below one second could not be reported to the client.
+    // Grant at least one second: the protocol counts in whole seconds, and could not report a shorter TTL.
     let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
     let (revision, reply) =
         call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
@@ -68,8 +68,8 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// The remaining TTL is measured in log time, which stands still while the cluster is idle. So this request goes
-/// through the log, like a write.
+/// Reports a lease's remaining TTL. That is measured in log time, which stands still while the cluster is idle. So this
+/// request goes through the log, like a write.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
     let operation = Operation::ShowLease { lease: lease(query.id), keys: query.keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;

@@ -14,7 +14,7 @@ use iosdb_store::{
     recipes::{Contender, ContenderState, Fence},
 };
 
-/// The time to live of the lease that is granted if the client specifies no lease.
+/// If the client specifies no lease, one is granted with this TTL.
 const DEFAULT_TTL: Span = Span::secs(60);
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
@@ -26,7 +26,7 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
 /// Waits until a contender has won. Returns the current revision and the contender's key.
 ///
 /// Once the contender's key might have been created, a request that times out or finds no leader is retried. If this
-/// call failed instead, the client would call again with the same lease, and the late cleanup of this call could delete
+/// call failed instead, the client would call again with the same lease, and this call's delayed cleanup could delete
 /// the key of the new call.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);

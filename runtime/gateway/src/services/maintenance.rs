@@ -51,12 +51,12 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
     }))
 }
 
-/// As in etcd, the reply has no header.
+/// Does nothing. As in etcd, the reply has no header.
 pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResponse, Error> {
     Ok(DefragmentResponse::default())
 }
 
-/// The target may be the current leader. As in etcd, the reply has no header.
+/// Transfers leadership. The target may be the current leader. As in etcd, the reply has no header.
 pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
     let members = call.with_member(|member| member.status.members.clone());
     let target = members.into_iter().find(|node| member_id(*node) == transfer.target_id);
@@ -141,7 +141,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (mut encoder, head) = Encoder::begin(&head);
     send(head.into(), remaining).await;
     for number in 0..snapshot.seal.blocks() {
-        // Apply backpressure first: a block that is read too early would wait in memory.
+        // Wait for the client before reading the block, which would otherwise sit in memory.
         call.wait_for_capacity().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
         remaining -= block.len() as u64;

@@ -5,8 +5,8 @@
 //! operation.
 //!
 //! The store can sort only what fits into one reply. So the store sorts ranges that have a limit, and the gateway sorts
-//! the others. If a range with a limit does not fit either, it is read again without a limit, sorted here, and then
-//! truncated.
+//! the others. If a range is too large for one reply despite its limit, the gateway reads it again without a limit,
+//! sorts it, and then truncates it.
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
@@ -47,8 +47,8 @@ impl ReadStrategy {
     /// The number of keys to ask the store for; `None` means all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::SortInGateway)?;
-        // The store bounds its scan, and may stop without knowing whether a key follows. Asking for one extra key shows
-        // whether there are more.
+        // The store scans only a limited number of keys, so it may stop without knowing whether another key follows.
+        // Asking for one extra key shows whether there are more.
         let may_stop_early = self == Self::Paged && order(request) == Order::default();
         Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
     }

@@ -14,7 +14,7 @@ use iosdb_core::{
 };
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
-/// The credit of a watch in bytes. It is small, because a recipe opens a new watch after the first event.
+/// The credit of a watch in bytes. It is small, because a recipe uses each watch only until its first event.
 const CREDIT_BYTES: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
 const RETRY_DELAY: Span = Span::millis(100);
@@ -49,8 +49,8 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         self.recipe.step(self.call.now(), input, &mut self.outputs);
     }
 
-    /// Runs the recipe until it has processed the outcome of its next request. An outer error ends the call; an inner
-    /// error means that the request failed.
+    /// Runs the recipe until it has processed the outcome of its next request. An error in the outer `Result` ends the
+    /// call; an error in the inner one means that the request failed.
     pub async fn next_result(&mut self) -> Result<RequestResult, Error> {
         loop {
             while !self.outputs.is_empty() {

@@ -25,8 +25,8 @@ const LIST_MAX: usize = 128;
 
 // ---- Checks.
 
-/// Validates a transaction. Returns whether it might both put and delete the same key, which etcd accepts in some
-/// cases.
+/// Validates a transaction. Returns whether it might both put and delete the same key. etcd accepts such an overlap in
+/// some cases.
 pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     let count = 1 + check_operations(transaction, LIST_MAX)?;
     // The next check compares each put with each deletion, so limit their number first.
@@ -163,7 +163,7 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("`check` refuses an empty operation") {
-            // Outside of a transaction, etcd treats a negative revision as the current one.
+            // etcd treats a negative revision as the current one only outside of a transaction.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
                 Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(Keys::One(&range.key)) })
                     .encode(&mut out);
@@ -297,9 +297,9 @@ impl PartialTxn<'_> {
     }
 }
 
-/// Gives each inner response a header that holds only the revision after its operation. So a watch that starts just
-/// after a range's revision sees the writes that follow the range. `revision` is the revision after the whole
-/// transaction.
+/// Gives each inner response a header with just one field: the store's revision after that operation. A client can then
+/// watch from just after a read's revision, and still sees the later writes of the same transaction. `revision` is the
+/// revision after the whole transaction.
 pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
     collect_headers(response, &mut headers);
@@ -310,7 +310,7 @@ pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     }
 }
 
-/// Collects the headers of all operations in order, and flags those whose operation changed a key. As in etcd, the
+/// Collects the header of each operation in order, with whether the operation changed a key. As in etcd, the
 /// header of a nested transaction stays empty.
 fn collect_headers<'r>(response: &'r mut TxnResponse, headers: &mut Vec<(&'r mut Option<ResponseHeader>, bool)>) {
     for operation in &mut response.responses {

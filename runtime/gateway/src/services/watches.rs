@@ -7,7 +7,7 @@
 //!
 //! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions. A
 //! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
-//! temporarily, it is opened again at the revision where it stopped.
+//! temporarily, the gateway reopens the watch at the revision where it stopped.
 
 use super::{decode, key_value, keys};
 use crate::{
@@ -32,10 +32,10 @@ use iosdb_store::{Event, Keys, List, Watch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The watch id that stands for all watches of a stream, or for none.
+/// The watch id in a response that concerns no single watch: the progress of the whole stream, or a refused creation.
 const NO_WATCH: i64 = -1;
-/// How long to wait before a watch is opened again, or the current revision read again. The backoff of a watch doubles
-/// each time, up to [`BACKOFF_MAX`].
+/// The delay before reopening a watch, or before retrying a read of the current revision. For a watch, it doubles each
+/// time, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
 const BACKOFF_MAX: Span = Span::secs(2);
 /// How many ended watches a stream remembers.
@@ -55,13 +55,13 @@ struct StreamWatch {
     reported_revision: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
     consumed_bytes: u32,
-    /// If `next_revision` arrives in parts, the parts received so far. They are held back even if the client
-    /// accepts fragments: clients expect no message of another watch between two fragments.
+    /// The events of `next_revision` received so far, if they arrive in several parts. They are held back even if the
+    /// client accepts fragments, because no message of another watch may come between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     wants_fragments: bool,
-    /// The member's revision when the gateway asked the member for this watch's progress. `None` once the member has
-    /// answered.
+    /// The revision that this watch must reach to answer a progress request: the member's revision at the time of the
+    /// request. `None` if no request is pending.
     progress_target: Option<Revision>,
     /// Whether to send the client a progress notification when the member reports this watch's progress.
     is_notification_due: bool,
@@ -266,8 +266,8 @@ impl WatchStream<'_> {
         }
         let Some(progress_target) = watch.progress_target else { return };
         if next <= progress_target {
-            // The member has not caught up yet. Ask again, because without a request it sends nothing unless it finds
-            // events.
+            // The member has not caught up yet. Ask for progress again: unless asked, it sends something only when it
+            // has events.
             return self.call.add_credit(tag, 0);
         }
         watch.progress_target = None;

@@ -19,7 +19,7 @@ use session::{Outbox, Session};
 
 /// The connection for requests without a session.
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
-/// Number of connection ids reserved for each session, so that an id identifies its session.
+/// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
 const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
 const REQUESTS_PER_SESSION: usize = 64;
 /// Maximum number of sessions, not counting the one for urgent requests.

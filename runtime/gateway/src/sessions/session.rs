@@ -1,4 +1,4 @@
-//! One session: the client state machine that remote clients use, connected to the node in memory. So retries,
+//! One session. It runs the same state machine as a remote client, over an in-memory connection. So retries,
 //! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to etcd clients too.
 //!
 //! The client's only endpoint is the node of this member, so the client need not verify the cluster. If another member
@@ -32,7 +32,7 @@ pub(super) struct Session {
     /// The id of the current connection, or of the next one while disconnected. No id is used twice.
     connection: ConnectionId,
     is_connected: bool,
-    /// This buffer and the next are empty between steps, and kept to reuse their allocations.
+    /// `inputs` and `outputs` are empty between steps. They are kept to reuse their allocations.
     inputs: VecDeque<ClientInput>,
     outputs: Vec<ClientOutput>,
 }

@@ -90,7 +90,7 @@ fn requests_accept_json_numbers_camel_case_and_unknown_fields() {
             (&json!("Yg=="), &json!("2"), &json!(true))
         );
     }
-    // A zero counts as set in a `oneof` field.
+    // In a `oneof`, a field with the value 0 still counts as present.
     let compare = json!({"key": "Yw==", "target": "CREATE", "createRevision": 0});
     let put = json!({"requestPut": {"key": "Yw==", "value": "MQ=="}});
     let transaction = json!({"compare": [compare], "success": [put]});

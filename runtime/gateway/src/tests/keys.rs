@@ -114,7 +114,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
     };
     let response = world.range(&sorted(3)).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["a", "c", "b"], 3, false));
-    // The first two keys fit into a reply, but not the third one that is read with them.
+    // With limit 2, the two keys would fit into a reply. But a third key is read with them, and does not fit.
     let operation = RequestOp { request: Some(Request::RequestRange(sorted(2))) };
     let transaction = TxnRequest { success: vec![operation.clone(), operation], ..Default::default() };
     let response: TxnResponse = world.call("/etcdserverpb.KV/Txn", &transaction).unwrap();

@@ -32,7 +32,7 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetU
 }
 
 /// Writes an object if it was last written at `revision`; revision 0 creates the object. Returns the revision of the
-/// write. If the object has changed meanwhile, the error is its current revision.
+/// write. If the object has changed meanwhile, returns its current revision as the error.
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
     let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);

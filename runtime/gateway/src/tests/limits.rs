@@ -14,7 +14,7 @@ use iosdb_store::{Operation, encode_list};
 
 const MIB: usize = 1 << 20;
 
-/// Writes a key without using the client, which may be unable to read the answer.
+/// Writes a key directly to the store, because the test's client may be unable to read an answer.
 fn put(world: &mut World, key: &str, length: usize) {
     let value = vec![b'v'; length];
     world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)])).unwrap();

@@ -117,7 +117,7 @@ impl PeerSide {
         self.inputs.contains(&Input::Peer { from: NodeId(peer), message: message.clone() })
     }
 
-    fn links(&self, peer: u8, up: bool) -> usize {
+    fn link_events(&self, peer: u8, up: bool) -> usize {
         self.inputs.iter().filter(|input| **input == Input::Link { peer: NodeId(peer), up }).count()
     }
 }
@@ -168,8 +168,8 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
     let pre_vote = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) } };
     low.send(NodeId(1), &pre_vote);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &pre_vote));
-    assert_eq!((low.links(1, true), high.links(0, true)), (1, 1), "one link, reported once at each end");
-    assert_eq!((low.links(1, false), high.links(0, false)), (0, 0));
+    assert_eq!((low.link_events(1, true), high.link_events(0, true)), (1, 1), "one link, reported once at each end");
+    assert_eq!((low.link_events(1, false), high.link_events(0, false)), (0, 0));
 }
 
 #[test]
@@ -221,7 +221,9 @@ fn every_address_of_a_peers_name_is_tried() {
     let addresses_with = |name: String| BTreeMap::from([(NodeId(0), name), (NodeId(1), high_address.to_string())]);
     let mut high = PeerSide::with_host_names(1, &addresses_with(format!("localhost:{}", address.port())), high);
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| {
+        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
+    });
     // A name that cannot be resolved has no effect on other links.
     let (misconfigured, _) = listener();
     let mut misconfigured =
@@ -231,7 +233,7 @@ fn every_address_of_a_peers_name_is_tried() {
         turns += 1;
         turns > 50
     });
-    assert_eq!(misconfigured.links(0, true), 0);
+    assert_eq!(misconfigured.link_events(0, true), 0);
 }
 
 #[cfg(target_os = "linux")]
@@ -247,20 +249,24 @@ fn connect_times_out_and_is_retried() {
     assert_eq!(now, start + Span::secs(2));
     high.turn(now);
     assert_eq!(high.peers.deadline(), Some(now + Span::millis(20)), "the connection attempt is retried soon");
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| {
+        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
+    });
 }
 
 #[test]
 fn broken_link_reconnects() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
     // A second connection with the peer's id replaces the first. The peer notices and connects again.
     let address = low.peers.listener().address().unwrap();
     let mut duplicate = TcpStream::connect(address).unwrap();
     duplicate.write_all(&frame(&hello(NodeId(1)))).unwrap();
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 3 && sides[1].links(0, true) == 2);
-    assert_eq!((low.links(1, false), high.links(0, false)), (2, 1));
+    run(&mut [&mut low, &mut high], &mut now, |sides| {
+        sides[0].link_events(1, true) == 3 && sides[1].link_events(0, true) == 2
+    });
+    assert_eq!((low.link_events(1, false), high.link_events(0, false)), (2, 1));
     assert!(is_closed(&mut duplicate), "the genuine member replaces this connection too");
 }
 
@@ -268,7 +274,7 @@ fn broken_link_reconnects() {
 fn invalid_connections_to_the_peer_port_are_closed() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO });
     let (own_id, id_out_of_range) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
@@ -282,7 +288,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     (0..5).for_each(|_| low.turn(now));
     now = low.peers.deadline().expect("a silent connection has a handshake deadline");
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
-    assert_eq!((low.links(1, true), low.links(1, false)), (1, 0));
+    assert_eq!((low.link_events(1, true), low.link_events(1, false)), (1, 0));
     assert!(low.inputs.iter().all(|input| !matches!(input, Input::Peer { from, .. } if *from != NodeId(1))));
 }
 
@@ -294,14 +300,12 @@ fn links_to_non_members_are_limited() {
         let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(&frame(&hello(NodeId(id)))).unwrap();
         let is_last = id == 18;
-        run(
-            &mut [&mut low],
-            &mut now,
-            |sides| if is_last { is_closed(&mut socket) } else { sides[0].links(id, true) == 1 },
-        );
+        run(&mut [&mut low], &mut now, |sides| {
+            if is_last { is_closed(&mut socket) } else { sides[0].link_events(id, true) == 1 }
+        });
         sockets.push(socket);
     }
-    assert_eq!(low.links(18, true), 0);
+    assert_eq!(low.link_events(18, true), 0);
 }
 
 #[test]
@@ -319,13 +323,13 @@ fn unidentified_peer_gets_no_ack() {
 fn a_full_queue_drops_messages_and_keeps_the_link() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
     let megabyte = [Bytes::from(vec![0; 1 << 20])];
     (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, true));
     assert_eq!(low.peers.dropped(), 36, "64 of 100 bulk frames fit");
     (0..100).for_each(|_| low.peers.send(now, NodeSet::only(NodeId(1)), &megabyte, false));
     assert_eq!(low.peers.dropped(), 36 + 84, "16 of 100 control frames fit");
-    assert_eq!(low.links(1, false), 0);
+    assert_eq!(low.link_events(1, false), 0);
 }
 
 #[test]
@@ -341,5 +345,7 @@ fn unidentified_connections_cannot_keep_a_member_out() {
         closed[..5].iter().all(|closed| *closed) && closed[5..].iter().all(|closed| !closed),
         "the oldest ones are closed"
     );
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
+    run(&mut [&mut low, &mut high], &mut now, |sides| {
+        sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
+    });
 }

@@ -6,11 +6,11 @@
 //! [{:process 0, :type :invoke, :f :txn, :value [[:r :x nil] [:w :y 1]]} ...]
 //! ```
 //! A process has at most one pending operation. `:ok` means done, `:info` unknown, and `:fail` not done, whatever the
-//! reason. The exception is `:fail :cas` in a log, which means that the condition was false. The value in the request
-//! of a read is ignored.
+//! reason. The exception is `:fail :cas` in a Jepsen log, which means that the condition was false. The value in the
+//! request of a read is ignored.
 //!
-//! The initial state depends on the model: a register contains nil, a lock is free, keys with appends contain an empty
-//! value, and every other store is empty.
+//! The initial state depends on the model: a register contains nil, a lock is free, and in the append model every key
+//! has an empty value. In all other models the store is empty.
 
 use super::{
     Answer, Data, History, Outcome, Verb,
@@ -290,7 +290,7 @@ struct Builder {
     functions: BTreeSet<String>,
     /// Whether some get was answered with no value.
     has_missing_answer: bool,
-    /// Whether the input is a log, in which a failed cas means that the value differed from the expected one.
+    /// Whether the input is a Jepsen log. There, a failed cas means that the value differed from the expected one.
     is_jepsen_log: bool,
 }
 

@@ -35,8 +35,8 @@ process 2                      |--get: \"3\"--|
     );
 }
 
-/// In EDN maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a log it
-/// means that the condition was false.
+/// In EDN maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a Jepsen
+/// log it means that the condition was false.
 #[test]
 fn failed_cas_means_false_condition_only_in_logs() {
     let events = [

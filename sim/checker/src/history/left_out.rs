@@ -1,4 +1,4 @@
-//! Removes the effects of clients whose operations are not in the history, such as clients that use locks.
+//! Corrects a history for the changes of unrecorded clients, such as clients that use locks.
 
 use super::{Answer, Metadata, Outcome};
 

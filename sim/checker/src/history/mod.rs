@@ -28,7 +28,7 @@ use std::{collections::BTreeMap, fmt};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Data(pub Bytes);
 
-/// A single operation on the store.
+/// A single command to the store. An [`Operation`] consists of one or more verbs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Verb {
@@ -53,7 +53,7 @@ pub enum Verb {
         key: Data,
         value: Data,
     },
-    /// Appends to the current value, or writes the given one if there is none. Only foreign stores support it.
+    /// Appends to the current value, or writes the given one if there is none. The Ios store does not support it.
     Append {
         key: Data,
         value: Data,
@@ -254,8 +254,8 @@ impl History {
         self.initial.insert(key, value);
     }
 
-    /// A copy with only the operations `keep`, which must be in ascending order. An operation's outcome becomes unknown
-    /// if its flag in `unknown` is set.
+    /// A copy with only the operations listed in `keep`, which must be in ascending order. The outcome of `keep[i]`
+    /// becomes unknown if `unknown[i]` is set.
     pub fn weakened(&self, keep: &[usize], unknown: &[bool]) -> History {
         let weaken = |(id, unknown): (&usize, &bool)| {
             let operation = self.operations[*id].clone();

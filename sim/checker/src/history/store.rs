@@ -3,7 +3,7 @@
 //! No other code of the checker uses the store, and this module uses only the store's encoding. The meaning of requests
 //! is defined independently in [`crate::linearize::model`].
 //!
-//! An empty store is at revision 1. Histories count changes, so their revisions are lower by one: see [`change_count`].
+//! An empty store is at revision 1, but a history begins at revision 0. [`change_count`] converts revisions.
 
 use super::{Answer, Metadata, Outcome, Verb};
 use bytes::Bytes;
@@ -43,8 +43,8 @@ pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     Ok(Bytes::from(request))
 }
 
-/// The number of changes up to a revision. A simulated cluster that was restored from a backup begins at an offset that
-/// is a multiple of [`RESTORE_GAP`].
+/// The number of changes up to a revision. After a restore from a backup, the revisions of a simulated cluster are
+/// offset by a multiple of [`RESTORE_GAP`]. That offset is removed.
 pub fn change_count(revision: Revision) -> u64 {
     revision.0.saturating_sub(1) % RESTORE_GAP
 }

@@ -44,8 +44,8 @@ pub enum CompiledVerb<'h> {
     Key(u32, Action<'h>),
     /// Observes this number of keys.
     Count(u64),
-    /// Observes exactly these keys within `from..to` with these values ([`NONE`]: any value), and whether `limit` cut
-    /// off further keys.
+    /// Observes that the keys in `from..to` and their values are exactly `pairs`, where [`NONE`] matches any value.
+    /// `more` tells whether `limit` cut off further keys.
     List { from: u32, to: u32, limit: u32, pairs: Vec<(u32, u32)>, more: bool },
 }
 
@@ -76,7 +76,7 @@ impl Op {
     }
 }
 
-/// Operations on a set of keys that no other operation touches.
+/// A set of keys with all operations on them. These operations touch no other key.
 pub struct Component<'h> {
     /// The operations in the order in which they began.
     pub ops: Vec<Op>,
@@ -162,7 +162,7 @@ impl<'h> Keys<'h> {
         number
     }
 
-    /// Joins the keys of an operation and returns one of them. A count is assigned to the first key.
+    /// Joins the keys of an operation and returns one of them. A count has no key, and gets the history's first key.
     fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
         if let Outcome::Done { answers, .. } = &operation.outcome
             && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
@@ -208,7 +208,7 @@ impl<'h> Keys<'h> {
         }
     }
 
-    /// Returns the first key. If the history has none, adds one that no operation touches.
+    /// Returns the first key. If the history has no key, adds a dummy key.
     fn first_key(&mut self) -> u32 {
         if self.parents.is_empty() {
             self.names.intern(0, b"");
@@ -411,8 +411,8 @@ impl<'h> Compiler<'_, 'h> {
                 match answer {
                     Answer::Swapped { .. } => Action::Swap(expected, value),
                     Answer::NotSwapped { .. } => Action::ExpectNot(expected),
-                    // An operation with an unknown outcome can be left out wherever it would change nothing, so it is
-                    // always treated as a successful swap.
+                    // A cas with an unknown outcome is treated as successful. If it failed, it changed nothing, and the
+                    // search can simply leave it out.
                     Answer::Unrecorded if is_optional => Action::Swap(expected, value),
                     Answer::Unrecorded => Action::MaybeSwap(expected, value),
                     _ => Action::Impossible,

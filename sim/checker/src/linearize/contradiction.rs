@@ -32,7 +32,7 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
         let begins_later = |id: &usize| history.operations()[*id].earliest() > deadline;
         (0..inclusions.len()).filter(begins_later).for_each(|id| inclusions[id] = Inclusion::Out)
     });
-    // Operations that end after the point of failure contribute little.
+    // Try to weaken all operations that end after the point of failure: the contradiction rarely needs them.
     base.attempt(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
     for order in
@@ -134,7 +134,7 @@ impl<'h> Reduction<'h> {
         (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
     }
 
-    /// Keeps a change if the remaining operations still contradict each other.
+    /// Applies `change` to the inclusions, and keeps the result only if the operations still contradict each other.
     fn attempt(&mut self, change: impl FnOnce(&mut [Inclusion])) {
         let mut inclusions = self.inclusions.clone();
         change(&mut inclusions);

@@ -5,26 +5,26 @@ use super::{
     values::Values,
 };
 
-/// If appends can turn a written value into more than this many observed values, the write counts as a source of all
-/// values.
+/// A write is a *wildcard*, a possible source of any value, if appends can turn its value into more than this many
+/// observed values.
 const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
-    /// For each value: the operations with a known outcome that must observe it.
+    /// For each value: the operations that must observe it and have a known outcome.
     pub required_readers: Vec<u32>,
     /// For each value: all operations that must observe it to have an effect.
     pub all_readers: Vec<u32>,
-    /// For each value: the operations that can write it, or can write a value from which appends produce it.
+    /// For each value: the operations that can write it, or write a prefix that appends can extend to it.
     pub producers: Vec<u32>,
-    /// For each value: the latest begin event among the operations with a known outcome that must observe it.
+    /// For each value: the latest begin event among its required readers.
     pub latest_reader_begin: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
     /// For each operation: the offsets in `values` of its observed values, its written values, and its wildcard keys.
     ranges: Vec<[u32; 3]>,
     values: Vec<u32>,
-    /// (value, deadline, operation) for each operation with a known outcome that must observe a value, sorted.
+    /// (value, deadline, operation) for each required reader of each value, sorted.
     reader_deadlines: Vec<(u32, u64, u32)>,
     is_register: bool,
     has_appends: bool,
@@ -68,7 +68,7 @@ impl Demand {
         demand.ranges.push([demand.values.len() as u32; 3]);
         demand.reader_deadlines.sort_unstable();
         for (at, op) in component.ops.iter().enumerate() {
-            demand.flip(at, false, !op.is_unknown());
+            demand.update_counts(at, false, !op.is_unknown());
         }
         demand
     }
@@ -113,7 +113,7 @@ impl Demand {
         }
     }
 
-    /// Whether appends can turn this value into so many others that it counts as a source of all values.
+    /// Whether a write of this value is a wildcard: see [`REACHABLE_VALUES_MAX`]. A deletion always is one.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
         let (_, from, to) = values.reachable_range(value);
         to - from > REACHABLE_VALUES_MAX || value == Values::missing(values.reachable_range(value).0)
@@ -136,7 +136,7 @@ impl Demand {
     }
 
     /// Updates the counts when an operation takes effect, or when this is undone.
-    pub fn flip(&mut self, op: usize, is_taken: bool, is_required: bool) {
+    pub fn update_counts(&mut self, op: usize, is_taken: bool, is_required: bool) {
         let [begin, middle, end] = self.ranges[op];
         let next = self.ranges[op + 1][0];
         let adjust = |count: &mut u32| *count = if is_taken { *count - 1 } else { *count + 1 };

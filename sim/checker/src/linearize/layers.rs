@@ -157,8 +157,7 @@ fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut 
     tally.illegal += u32::from(!legal);
 }
 
-/// Checks that leaving out unobservable writes makes no difference: a history with some unknown outcomes gets the same
-/// verdict without those writes.
+/// A history with some unknown outcomes gets the same verdict with and without its unobservable writes.
 #[test]
 fn removing_unobservable_writes_keeps_the_verdict() {
     use super::{contradiction::Inclusion, unseen::leave_out_unseen};

@@ -12,12 +12,13 @@
 //! | search | nothing | exponential in the worst case, with limits on steps and memory |
 //! | [`naive`] | nothing | exponential; for about twenty operations, and as a reference for the others |
 //!
-//! Zones and search process one component of a history at a time, each with as few keys as possible ([`blackbox`]).
+//! For the zones and search layers, a history is divided into independent components with as few keys as possible.
+//! Each component is checked separately ([`blackbox`]).
 //!
 //! No layer is trusted when it accepts a history: [`certify`] replays its order against the model, the outcomes and
-//! real time. A rejection lists a few operations that contradict each other; contradictions found by zones and search
-//! are reduced and confirmed by the naive layer. The verdict is *unknown* if every applicable layer has used up its
-//! budget.
+//! real time. A rejection lists a few operations that contradict each other; if it comes from the zones or search
+//! layer, the list is shrunk, and the naive layer then confirms it. The verdict is *unknown* if every applicable layer
+//! has used up its budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
@@ -72,7 +73,7 @@ pub enum Layer {
     Witness,
     /// Order by revisions.
     Revision,
-    /// Zones of unique values.
+    /// The zones algorithm, for a single key whose written values are unique.
     Zones,
     Search,
     Naive,
@@ -183,10 +184,10 @@ fn has_revisions(history: &History) -> bool {
     history.operations().iter().any(|operation| matches!(operation.outcome, Outcome::Done { revision: Some(_), .. }))
 }
 
-/// Checks a history using the order in which the cluster executed requests, given as numbers of operations. If that
-/// order does not replay, the history is checked without it, because another order may still be valid.
+/// Checks a history with the help of `executed`, the operation numbers in the order of their execution by the cluster.
+/// If that order does not replay, the history is checked without it, because another order may still be valid.
 pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
-    // Usually every *done* operation was executed through the log.
+    // Fast path: if every operation was executed through the log, `executed` is already a complete order.
     if executed.len() == history.operations().len() && certify(history, executed).is_ok() {
         return Verdict::Ok { layer: Layer::Witness, order: executed.to_vec() };
     }

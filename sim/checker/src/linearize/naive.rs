@@ -1,14 +1,14 @@
 //! Exhaustive search after Wing and Gong (1993): tries every operation that may come next, and remembers dead ends.
 //!
 //! It needs nothing but the history, and is the reference for the other layers. Visited states are stored as
-//! (operations in effect, state of the store), so that orders that lead to the same state are followed once (Lowe
-//! 2017).
+//! (operations in effect, state of the store). If several orders lead to the same state, the search continues from it
+//! only once (Lowe 2017).
 
 use super::{Illegal, Layer, Replay, model::Store};
 use crate::history::{History, Outcome};
 use std::collections::BTreeSet;
 
-/// Maximum number of operations, not counting those that are ignored.
+/// Maximum number of operations. Operations that are *not done* and reads with an unknown outcome do not count.
 pub const OPERATIONS_MAX: usize = 24;
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,11 +1,11 @@
 //! Orders operations by revision: every answer contains the revision at which the operation took effect.
 //!
 //! A request that changed something has its own revision. Operations that changed nothing saw the state at their
-//! revision; they commute, so between two changes they are ordered by their beginning. What remains are *gaps*:
+//! revision; they commute, so between two changes they are ordered by when they began. What remains are *gaps*:
 //! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. That
-//! write is the gap's *filler*. If an answer shows that a key was last written at a gap, the filler must write that
-//! key, and must write the observed value if one is known. The remaining possibilities are searched depth first, with a
-//! budget.
+//! write is the gap's *filler*. If an answer shows that a key was last written at a gap's revision, the filler must
+//! write that key, and must write the observed value if one is known. The remaining possibilities are searched depth
+//! first, with a budget.
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
 
@@ -182,7 +182,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Fills a gap with the first candidate, starting at `from`, that changes something.
+    /// Fills a gap with the first candidate that changes the store. Candidates before position `from` are skipped.
     fn fill(&mut self, at: usize, revision: u64, from: usize, savepoint: Savepoint) -> bool {
         for filler in from..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
@@ -279,7 +279,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // If nothing is known about a gap, first try the operations that are not candidates for a gap with evidence.
+    // A gap without evidence tries an operation last if a gap with evidence might need that operation.
     let mut fits_evidence = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
         ids.iter().for_each(|id| fits_evidence[*id] = true);

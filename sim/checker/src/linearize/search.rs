@@ -1,14 +1,14 @@
 //! The general search: just-in-time linearization (Lowe 2017), depth first.
 //!
-//! Events are processed in order. A choice is only needed when an operation ends that has not taken effect yet: pending
+//! Events are processed in order. A choice is only needed when an operation ends before it has taken effect. Pending
 //! operations then take effect one by one, until the ending operation has taken effect too. Visited search states are
 //! stored as (event, state of the keys, pending operations in effect). The following rules reduce the number of
 //! choices; each is justified where it is applied:
 //!
 //! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
-//! - *Absorbed writes are decided late.* A blind write (one that observes nothing) that was pending when its key was
-//!   overwritten might have taken effect just before, unobserved. The overwrite *absorbs* it. The blind write is marked
-//!   as *silent*, and whether it took effect at that moment is decided only when it ends.
+//! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If its key is overwritten
+//!   while it is pending, it might have taken effect just before, unobserved. The overwrite *absorbs* it. The blind
+//!   write is marked as *silent*, and whether it took effect at that moment is decided only when it ends.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
 //! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has the same
 //!   known-outcome operations in effect, has used fewer unknown-outcome operations, and has more operations that may
@@ -83,8 +83,8 @@ pub struct Search<'c, 'h> {
     /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
     /// operations.
     is_simple_register: bool,
-    /// Whether any operation observes only that a key does not have some value, or counts keys regardless of their
-    /// values.
+    /// Whether any operation observes something other than an exact value: that a key differs from some value, or which
+    /// keys exist, or how many.
     observes_inequality: bool,
     /// Whether any writer has a precondition more complex than one particular value.
     has_complex_writers: bool,
@@ -96,9 +96,9 @@ pub struct Search<'c, 'h> {
     /// Candidates of all choices; `u32::MAX` stands for a silent end.
     candidates: Vec<(u64, u32)>,
     visited: Visited,
-    /// For each class of operations: the last `collection_number` with a candidate of it, and that candidate's index.
+    /// For each class of operations: the `collection_number` when it last had a candidate, and that candidate's index.
     class_candidates: Vec<(u32, u32)>,
-    /// Incremented for each collection of candidates.
+    /// Incremented each time candidates are collected.
     collection_number: u32,
     steps: u64,
     farthest_event: usize,
@@ -243,9 +243,9 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Handles an operation that fits the current state without changing it. If it can never change anything, it takes
-    /// effect, which affects no other operation. If it would change some other state, it is marked as silent: it might
-    /// have taken effect here, and that is decided when it ends.
+    /// Handles an operation that fits the current state without changing it. A read-only operation takes effect at
+    /// once, which affects no other operation. A write with a known outcome is marked as silent: it might have taken
+    /// effect here, and that is decided when it ends.
     fn handle_no_op(&mut self, op: usize) {
         if !self.component.ops[op].writes {
             self.take(op);
@@ -270,21 +270,21 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Collects the possible next steps when an operation ends that has not taken effect yet.
+    /// Collects the possible next steps when the operation `ending` ends before it has taken effect.
     fn collect_candidates(&mut self, ending: usize, state: u32) {
         let (word, bit) = word_and_bit(self.slot[ending]);
         let may_end_silently = self.silent[word] & bit != 0;
         if may_end_silently {
             self.candidates.push((0, NONE));
-            // If no operation needs the written value, or the removal of the old value, ending silently is the only
-            // choice.
+            // Ending silently is the only choice if no operation needs this write, either to observe the new value or
+            // to find the old value gone.
             let overwrites = self.component.ops[ending].overwritten_key != NONE && !self.observes_inequality;
             let is_needed = |value: &u32| match self.component.values.has_appends() {
                 true => !self.component.values.is_junk(*value),
                 false => self.demand.all_readers[*value as usize] > 0,
             };
-            let may_wait = !self.demand.written_values(ending).iter().any(is_needed);
-            if overwrites && may_wait && !self.absorbs(ending) {
+            let is_unneeded = !self.demand.written_values(ending).iter().any(is_needed);
+            if overwrites && is_unneeded && !self.absorbs(ending) {
                 return;
             }
         }
@@ -301,7 +301,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 has_producer |= awaited_value.is_some_and(|value| self.demand.written_values(op).contains(&value));
                 self.steps += 1;
                 let Some(next) = self.space.step(self.component, op, state) else { continue };
-                // A write of the current value only affects earlier pending writes, which it may absorb.
+                // Writing the current value again is useful only if that absorbs another pending write.
                 let absorbs = next == state && self.absorbs(op);
                 if next == state && !absorbs {
                     continue;
@@ -334,7 +334,7 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Whether a write lets another pending write take effect silently just before it.
+    /// Whether `op` absorbs another pending write, which could then take effect silently just before `op`.
     fn absorbs(&self, op: usize) -> bool {
         let key = self.component.ops[op].overwritten_key;
         key != NONE
@@ -354,8 +354,8 @@ impl<'c, 'h> Search<'c, 'h> {
             true => !self.component.values.is_junk(value),
             false => self.demand.all_readers[value as usize] > 0,
         };
-        // With several keys, it may take several steps to reach a required number of keys, or values that all differ
-        // from the excluded ones.
+        // With several keys, a change may be just one of several steps towards a state that an observer needs. So it
+        // counts as useful if it creates or deletes a key, or if any operation observes an inequality.
         let is_absent_key = |value: u32| !self.component.is_register && self.component.values.is_missing(value);
         let is_useful_change = |(old, new)| {
             wanted(new)
@@ -462,7 +462,7 @@ impl<'c, 'h> Search<'c, 'h> {
             self.hash ^= mix(op as u64);
         }
         let is_counted = self.known_outcome[word] & bit != 0 && self.silent[word] & bit == 0;
-        self.demand.flip(op, self.taken[word] & bit != 0, is_counted);
+        self.demand.update_counts(op, self.taken[word] & bit != 0, is_counted);
     }
 
     fn mark_silent(&mut self, op: usize) {

@@ -1,4 +1,4 @@
-//! Numbers the states of a component, and caches the effect of each operation on them.
+//! Assigns a number to each state of a component, and caches the effect of each operation on them.
 //!
 //! The state of a single key is its value. States of several keys are stored in one long list and numbered.
 
