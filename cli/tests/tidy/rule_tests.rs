@@ -71,12 +71,8 @@ fn every_rule_fires() {
     let long_after_raw_string = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
     let page = page_of_faults();
     let page_with = |original: &str, replacement: &str| page.replacen(original, replacement, 1);
-    let [renumbered, missing_test, no_tests, missing_file] = [
-        page_with("| 23 |", "| 24 |"),
-        page_with("calm", "gone"),
-        page_with("`scenarios/calm.ios`", ""),
-        page_with("lib.rs", "gone.rs"),
-    ];
+    let (renumbered, missing_test) = (page_with("| 23 |", "| 24 |"), page_with("calm", "gone"));
+    let (no_tests, missing_file) = (page_with("`scenarios/calm.ios`", ""), page_with("lib.rs", "gone.rs"));
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
@@ -104,18 +100,8 @@ fn every_rule_fires() {
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
         (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
-        (
-            rules::dependency_graph,
-            "runtime/Cargo.toml",
-            &manifest("iosdb-server", &[]),
-            "lacks the dependency `iosdb-server ->`",
-        ),
-        (
-            rules::dependency_graph,
-            "ARCHITECTURE.md",
-            "iosdb-core -> sim\n",
-            "shows `iosdb-core -> sim`, which differs from the manifests",
-        ),
+        (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
+        (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
         (pages::referenced_files, "README.md", "see `core/src/gone.rs`\n", "mentions core/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
         (pages::referenced_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),

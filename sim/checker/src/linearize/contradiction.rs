@@ -35,9 +35,7 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     // Try to weaken all operations that end after the point of failure: the contradiction rarely needs them.
     base.attempt(|inclusions| weaken(history, inclusions, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
-    for order in
-        [RemovalOrder::EarliestFirst, RemovalOrder::LatestFirst, RemovalOrder::ReadsFirst, RemovalOrder::WritesFirst]
-    {
+    for order in [RemoveFirst::Earliest, RemoveFirst::Latest, RemoveFirst::Reads, RemoveFirst::Writes] {
         let mut reduction = Reduction { history, inclusions: base.inclusions.clone(), work: base.work };
         reduction.reduce(order);
         base.work = reduction.work;
@@ -48,13 +46,13 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     smallest.unwrap_or(base).finish(layer)
 }
 
-/// The order in which operations are removed.
+/// Which operations are removed first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RemovalOrder {
-    EarliestFirst,
-    LatestFirst,
-    ReadsFirst,
-    WritesFirst,
+enum RemoveFirst {
+    Earliest,
+    Latest,
+    Reads,
+    Writes,
 }
 
 /// How much of an operation the reduced history keeps.
@@ -104,7 +102,7 @@ impl<'h> Reduction<'h> {
     }
 
     /// Removes as much as possible, first in large groups, then one by one.
-    fn reduce(&mut self, order: RemovalOrder) {
+    fn reduce(&mut self, order: RemoveFirst) {
         let history = self.history;
         let mut chunk_size = self.inclusions.len().next_power_of_two();
         while chunk_size > 0 && self.work < WORK_MAX {
@@ -112,10 +110,10 @@ impl<'h> Reduction<'h> {
                 (0..self.inclusions.len()).filter(|id| self.inclusions[*id] == Inclusion::Whole).collect();
             let writes = |id: &usize| weakened_inclusion(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
-                RemovalOrder::EarliestFirst => {}
-                RemovalOrder::LatestFirst => whole.reverse(),
-                RemovalOrder::ReadsFirst => whole.sort_by_key(writes),
-                RemovalOrder::WritesFirst => whole.sort_by_key(|id| !writes(id)),
+                RemoveFirst::Earliest => {}
+                RemoveFirst::Latest => whole.reverse(),
+                RemoveFirst::Reads => whole.sort_by_key(writes),
+                RemoveFirst::Writes => whole.sort_by_key(|id| !writes(id)),
             }
             for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
