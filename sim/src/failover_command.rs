@@ -1,13 +1,17 @@
 //! `sim failover`: compares the times of the failovers of a sweep with committed figures.
 
-use crate::{EXIT_OK, EXIT_VIOLATION, failing::write, print, read_report, report::Summary};
+use crate::{
+    EXIT_OK, EXIT_VIOLATION,
+    failing::write,
+    print, read_report,
+    report::{Percentiles, Summary},
+};
 use clap::Args;
 use iosdb_sim::internals::{
     FailoverTimes, Profile,
     sweep::{Shard, Sweep},
     world::World,
 };
-use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     fs,
@@ -41,21 +45,6 @@ pub struct FailoverArgs {
     /// Write the measured times to that file instead of comparing them
     #[arg(long)]
     update: bool,
-}
-
-/// The percentiles of one measurement, in election timeouts.
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Percentiles {
-    pub median: f64,
-    pub p99: f64,
-}
-
-impl Percentiles {
-    pub fn of(times: &FailoverTimes, name: &str) -> Option<Self> {
-        let timeouts = |percent| times.percentile(name, percent).map(|hundredths| hundredths as f64 / 100.0);
-        Some(Self { median: timeouts(50)?, p99: timeouts(99)? })
-    }
 }
 
 pub fn run(args: &FailoverArgs) -> Result<u8, String> {

@@ -1,6 +1,5 @@
 //! Reports: of a single run as text, and of a campaign as text and JSON.
 
-use crate::failover_command::Percentiles;
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
@@ -149,6 +148,21 @@ pub struct Summary {
     pub checking_share: Option<f64>,
     /// The digest in hexadecimal. It does not depend on the order of runs.
     pub digest: String,
+}
+
+/// The percentiles of one measurement, in election timeouts.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Percentiles {
+    pub median: f64,
+    pub p99: f64,
+}
+
+impl Percentiles {
+    pub fn of(times: &FailoverTimes, name: &str) -> Option<Self> {
+        let timeouts = |percent| times.percentile(name, percent).map(|hundredths| hundredths as f64 / 100.0);
+        Some(Self { median: timeouts(50)?, p99: timeouts(99)? })
+    }
 }
 
 impl Summary {

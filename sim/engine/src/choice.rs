@@ -134,6 +134,12 @@ fn below(bits: u64, count: u64) -> u64 {
     ((u128::from(bits) * u128::from(count)) >> 64) as u64
 }
 
+/// Rounds a positive number down to two significant digits.
+pub(crate) fn round_to_two_digits(number: u64) -> u64 {
+    let unit = 10_u64.pow(number.ilog10().saturating_sub(1));
+    number / unit * unit
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 //! The oracles of progress bound the worst case, so they pass a change that makes every failover somewhat slower. Such
 //! a change moves the percentiles of a sweep.
 
-use crate::generator::round_to_two_digits;
+use crate::choice::round_to_two_digits;
 use iosdb_core::Span;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,7 +1,10 @@
 //! Generates the cluster of a seed: its configuration, the workload, and the properties of links, disks and clocks.
 
-use super::draw::{Draw, round_to_two_digits};
-use crate::scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload};
+use super::draw::Draw;
+use crate::{
+    choice::round_to_two_digits,
+    scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload},
+};
 use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min};
 
 pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {

@@ -1,17 +1,11 @@
 //! The random draws from which a scenario is generated.
 
-use crate::scenario::Target;
+use crate::{choice::round_to_two_digits, scenario::Target};
 use iosdb_core::NodeId;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
-
-/// Rounds a positive number down to two significant digits.
-pub(crate) fn round_to_two_digits(number: u64) -> u64 {
-    let unit = 10_u64.pow(number.ilog10().saturating_sub(1));
-    number / unit * unit
-}
 
 /// Independent random streams of a seed, one for each of these decisions.
 #[derive(Clone, Copy)]

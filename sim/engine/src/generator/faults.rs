@@ -1,13 +1,9 @@
 //! Generates the faults of a seed: the lines of its plan, leases and attacks on them, and the stable members for the
 //! liveness phase.
 
-use super::{
-    FaultKinds,
-    draw::{Draw, round_to_two_digits},
-    links::order,
-    single_faults::single_faults,
-};
+use super::{FaultKinds, draw::Draw, links::order, single_faults::single_faults};
 use crate::{
+    choice::round_to_two_digits,
     scenario::{
         Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
         Percent, Scenario, Target, Trigger,

@@ -28,8 +28,8 @@ use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Scenari
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
+pub(crate) use draw::Draw;
 use draw::Substream;
-pub(crate) use draw::{Draw, round_to_two_digits};
 use faults::{
     corrupt_segment, exceed_fault_budget, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,

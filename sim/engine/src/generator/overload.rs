@@ -5,10 +5,11 @@
 
 use super::{
     cluster::{cluster, links},
-    draw::{Draw, Substream, round_to_two_digits},
+    draw::{Draw, Substream},
     fault_kinds,
     faults::plan,
 };
+use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, ClientId, Cluster, Condition, Disk, FaultDuration, Flap, Line, Links, Liveness, Processor, Scenario,
     Target, Workload,

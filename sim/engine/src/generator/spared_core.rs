@@ -5,7 +5,8 @@
 //! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
 //! faults, such as an unset timer or a forgotten client, then show up as an outage.
 
-use super::draw::{Draw, round_to_two_digits};
+use super::draw::Draw;
+use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, Condition, Line, Links, Order, Scenario, Target,
     faults::{Crash, Heal, Isolate, Pause, Power, Restart, Resume},
