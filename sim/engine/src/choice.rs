@@ -71,6 +71,8 @@ pub enum Stream {
     SoftwareVersion,
     /// Whether an operator forces a change.
     Force,
+    /// The timing of etcd clients, and the members that they connect to.
+    Etcd = 64,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

@@ -84,6 +84,9 @@ oracles! {
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability",
+    /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
+    /// serializable, that revision is not older than the call. Every error has a cause.
+    Etcd = "etcd",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",
@@ -181,8 +184,14 @@ impl fmt::Display for Violation {
 }
 
 /// The number of checks by each oracle. A run in which an oracle checked nothing proves nothing about its property.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checks([u64; Oracle::COUNT]);
+
+impl Default for Checks {
+    fn default() -> Self {
+        Self([0; Oracle::COUNT])
+    }
+}
 
 impl Checks {
     pub fn count(&mut self, oracle: Oracle) {

@@ -310,6 +310,12 @@ counters! {
     NotDone: Client = "not_done",
     /// Operations that ended with an unknown outcome.
     OutcomeUnknown: Client = "outcome_unknown",
+    /// Runs with clients that speak etcd's protocol.
+    EtcdRuns: Client = "etcd_runs",
+    /// Calls of etcd methods.
+    EtcdCalls: Client = "etcd_calls",
+    /// Events that etcd watches received.
+    EtcdEvents: Client = "etcd_events",
     /// Operations that the service rejected as invalid.
     Invalid: Client = "invalid",
     /// Histories that the checker could not decide.

@@ -12,6 +12,7 @@ mod store;
 
 use crate::scenario::Scenario;
 use iosdb_core::message::{Body, ClientRequest};
+use iosdb_gateway::METHODS;
 use kinds::Kind;
 
 macro_rules! marks {
@@ -132,6 +133,24 @@ marks! {
     ClaimGivenUp = "claim_given_up",
     /// The watch of a waiter or an observer ends, because the history is compacted.
     RecipeWatchCompacted = "recipe_watch_compacted",
+    /// An etcd call gets its reply as JSON.
+    EtcdJson = "etcd_json",
+    /// An etcd watch continues on a new stream.
+    EtcdWatchResumed = "etcd_watch_resumed",
+    /// An etcd watch ends, because the history is compacted.
+    EtcdWatchCompacted = "etcd_watch_compacted",
+    /// An etcd client cancels a watch, and gets the confirmation.
+    EtcdWatchCanceled = "etcd_watch_canceled",
+    /// An etcd watch gets its events in fragments.
+    EtcdWatchFragment = "etcd_watch_fragment",
+    /// An etcd watch gets a progress notification.
+    EtcdWatchProgress = "etcd_watch_progress",
+    /// An etcd client gets the answer to a progress request.
+    EtcdStreamProgress = "etcd_stream_progress",
+    /// An etcd read is refused, because its revision is compacted.
+    EtcdReadCompacted = "etcd_read_compacted",
+    /// The lease of an etcd client ends while the client waits for a lock or for leadership.
+    EtcdWaiterExpired = "etcd_waiter_expired",
 }
 
 /// Marks a situation as reached if the condition holds.
@@ -145,14 +164,16 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// Number of situations, variants and limits together. They are numbered in this order.
+/// Number of situations, etcd methods, variants and limits together. They are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LIMIT + limits::COUNT;
-const FIRST_KIND: usize = Mark::ALL.len();
+const FIRST_METHOD: usize = Mark::ALL.len();
+const FIRST_KIND: usize = FIRST_METHOD + METHODS.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
+    let marks = marks.chain(METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
     marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting")))
 }
@@ -179,6 +200,11 @@ impl Coverage {
         if let Some(number) = kind.number() {
             self.set(FIRST_KIND + number);
         }
+    }
+
+    /// Records that the gateway has answered a call of the etcd method at `path`.
+    pub fn record_method(&mut self, path: &str) {
+        self.set(FIRST_METHOD + METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 
     /// Records the kind of a request.

@@ -49,6 +49,8 @@ pub(crate) enum Substream {
     Overload,
     /// What the lockers (clients that run a recipe such as a lock) claim, and who observes them.
     Claims,
+    /// Whether clients speak etcd's protocol, and which calls they make.
+    Etcd = 64,
 }
 
 /// Draws integers from one random sequence.

@@ -46,6 +46,9 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
     }
 }
 
+/// The bytes that an etcd call adds to the history, on average.
+const ETCD_CALL_BYTES: u64 = 100;
+
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
 /// before the log is full, or the leader refuses all requests until the snapshot is done. A snapshot holds the keys and
 /// the history of changes, including those of the other workloads. So this function runs after the lengths of the
@@ -55,7 +58,7 @@ pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);
     let has_other_writers = workload.lockers > 0 || workload.bank_clients > 0 || workload.random_clients > 0;
     let other_bytes = if has_other_writers { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
-    let history = value * u64::from(workload.ops) + other_bytes;
+    let history = value * u64::from(workload.ops) + other_bytes + workload.etcd.unrecorded_calls() * ETCD_CALL_BYTES;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
 }
@@ -88,6 +91,11 @@ mod tests {
         "bank_clients",
         "random_clients",
         "quota_bytes",
+        "etcd_clients",
+        "etcd_calls",
+        "etcd_watch_requests",
+        "etcd_lease_calls",
+        "etcd_buffer",
         "observers",
         "lease",
     ];

@@ -10,6 +10,7 @@
 mod changes;
 mod cluster;
 mod contested_index;
+mod etcd;
 mod faults;
 mod draw;
 mod guided;
@@ -139,6 +140,8 @@ fn limited_resources(draw: &mut Draw, substream: &mut Draw, seed: u64) -> Scenar
         return overloaded(draw, seed);
     }
     let mut scenario = swarm(draw, seed);
+    // The overload oracles count only the bytes and the sessions of native clients.
+    scenario.workload.etcd = Default::default();
     if !rare::has_long_timeouts(&scenario) {
         add_burst(substream, &mut scenario);
     }
@@ -193,6 +196,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     }
     watches_and_locks(&mut Draw::substream(seed, Substream::Watches), &mut scenario.workload);
     limits::set_boundary_values(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
+    etcd::add_clients(&mut Draw::substream(seed, Substream::Etcd), &mut scenario);
     plan(draw, &kinds, &mut scenario);
     extend_timeouts(&mut scenario, kinds.slow || kinds.order);
     if has_lease {
@@ -367,13 +371,15 @@ fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario
 /// syncs, and the answer. In a narrow window the clients wait for each other. So the operation deadline and the session
 /// TTL must be long enough for every client to be served, including one keep-alive per operation.
 fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
-    let Scenario { network, client_network, disk, cluster, order, .. } = scenario;
+    let Scenario { network, client_network, disk, cluster, order, workload, .. } = scenario;
     let options = &cluster.options;
     let hop = network.delay.1.0 + order.max_extra_delay().0;
     let attempt = (client_network.delay.1.0 + hop) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
     // A batch of a few bytes holds a single request, whatever the maximum count is.
     let batch = if options.max_batch_bytes < 1024 { 1 } else { options.max_batch as u64 };
-    let turns = (2 * u64::from(cluster.clients)).div_ceil(cluster.window * batch);
+    // A gateway has two sessions, which count as two clients.
+    let gateway_sessions = if workload.etcd.clients > 0 { 2 * u64::from(cluster.nodes) } else { 0 };
+    let turns = (2 * (u64::from(cluster.clients) + gateway_sessions)).div_ceil(cluster.window * batch);
     cluster.client_retry = cluster.client_retry.max(Span(attempt * 2));
     cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(attempt * (1 + turns)));
     // If the leader is not a stable member, its links can stay slow permanently.
@@ -575,6 +581,11 @@ pub(super) mod tests {
         "observers=",
         "claim_faults=on",
         "\ncalm\n",
+        "etcd_calls=",
+        "etcd_watch_requests=",
+        "etcd_lease_calls=",
+        "etcd_json=on",
+        "etcd_buffer=",
     ];
 
     #[test]

@@ -3,9 +3,10 @@
 use super::Draw;
 use crate::scenario::Scenario;
 
-/// Replaces the bank clients of some seeds, so a seed has one of the two kinds of clients at most.
+/// Replaces the bank clients of some seeds, so a seed has one of the two kinds of clients at most. A seed with
+/// etcd clients gets no random requests, because the checks of etcd calls know no other writer of their keys.
 pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
-    if !draw.one_in(3) {
+    if workload.etcd.clients > 0 || draw.one_in(3) {
         return;
     }
     (workload.random_clients, workload.bank_clients) = (draw.range(1, 4) as u8, 0);

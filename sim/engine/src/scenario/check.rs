@@ -94,6 +94,21 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     liveness(scenario).map_err(in_directive("liveness"))
 }
 
+/// The checks of etcd calls know no other writer of their keys and leases, and no refusal by a quota or an alarm.
+fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
+    let etcd = scenario.workload.etcd;
+    require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
+        format!("a number of etcd calls is above {OPERATIONS_MAX}")
+    })?;
+    require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())?;
+    require(etcd.clients == 0 || scenario.workload.random_clients == 0 && !scenario.may_refuse_puts(), || {
+        "etcd_clients cannot be combined with random_clients, alarms or quota_bytes".into()
+    })?;
+    require(etcd.unrecorded_calls() == 0 || scenario.cluster.keeps_whole_history(), || {
+        "etcd_calls and etcd_lease_calls need the whole history: leave history_bytes out".into()
+    })
+}
+
 fn cluster(cluster: &Cluster) -> Result<(), String> {
     require((1..=NODES_MAX).contains(&cluster.nodes), || {
         format!("nodes={} is not within 1 to {NODES_MAX}", cluster.nodes)
@@ -194,6 +209,7 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas are above 100% together".into())?;
     require(!workload.alarms || workload.lockers == 0, || "an alarm would make the lockers fail".into())?;
+    etcd_clients(scenario)?;
     time(workload.lease)?;
     range("think", workload.think)
 }

@@ -291,4 +291,10 @@ record! { Workload {
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "alarms" => alarms;
+    "etcd_clients" => etcd.clients;
+    "etcd_calls" => etcd.calls;
+    "etcd_watch_requests" => etcd.watch_requests;
+    "etcd_lease_calls" => etcd.lease_calls;
+    "etcd_json" => etcd.uses_json;
+    "etcd_buffer" => etcd.buffer_bytes;
 } }

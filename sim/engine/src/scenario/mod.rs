@@ -41,7 +41,7 @@ pub use argument::{ClientId, FaultDuration, Flap, Target};
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
-pub use operation::{ClaimKind, Operation, Verb, Workload};
+pub use operation::{ClaimKind, EtcdWorkload, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
@@ -305,6 +305,13 @@ pub enum Liveness {
         /// The time limit for the repair, and separately for the operations.
         within: Span,
     },
+}
+
+impl Cluster {
+    /// Whether the history has room for all changes of a run.
+    pub(crate) fn keeps_whole_history(&self) -> bool {
+        self.history_bytes >= DEFAULT_HISTORY_BYTES
+    }
 }
 
 impl Scenario {

@@ -186,6 +186,32 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether random requests raise and clear alarms.
     pub alarms: bool,
+    pub etcd: EtcdWorkload,
+}
+
+/// Clients that speak etcd's protocol, through the gateways of the members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct EtcdWorkload {
+    /// The number of such clients. They are the first clients, and send their operations as etcd calls.
+    pub clients: u8,
+    /// The total number of further calls, with random options, to the services for keys, cluster and maintenance.
+    pub calls: u32,
+    /// The total number of requests on watch streams.
+    pub watch_requests: u32,
+    /// The total number of calls to the services for leases, locks and elections.
+    pub lease_calls: u32,
+    /// Whether some calls use JSON over HTTP/1.1 instead of gRPC.
+    pub uses_json: bool,
+    /// If not zero, the bytes of a stream's flow control window, of its unread replies, of a watch's credit, and of a
+    /// fragment.
+    pub buffer_bytes: u32,
+}
+
+impl EtcdWorkload {
+    /// The number of calls that may write keys which are not in the clients' history.
+    pub fn unrecorded_calls(&self) -> u64 {
+        if self.clients > 0 { u64::from(self.calls) + u64::from(self.lease_calls) } else { 0 }
+    }
 }
 
 /// What lockers claim: `lock`, `election`, `semaphore:PERMITS`, `lease` or `contender`.
@@ -232,6 +258,7 @@ impl Default for Workload {
             bank_clients: 0,
             random_clients: 0,
             alarms: false,
+            etcd: EtcdWorkload::default(),
         }
     }
 }

@@ -240,6 +240,10 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
     refused("workload ops=9 lockers=1 alarms=on", "line 2: an alarm would make the lockers fail");
+    refused(
+        "workload ops=9 etcd_clients=1 random_clients=1",
+        "line 2: etcd_clients cannot be combined with random_clients, alarms or quota_bytes",
+    );
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
     refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");

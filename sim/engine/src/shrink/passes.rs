@@ -293,6 +293,12 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
+        // etcd clients allow no quota, and their further calls need the whole history.
+        if scenario.may_refuse_puts() {
+            scenario.workload.etcd = Default::default();
+        } else if !scenario.cluster.keeps_whole_history() {
+            (scenario.workload.etcd.calls, scenario.workload.etcd.lease_calls) = (0, 0);
+        }
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));
         }

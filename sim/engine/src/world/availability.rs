@@ -21,7 +21,7 @@
 //! For requests that need a leader, the rules about answers do not apply to a cluster that commits only one request at
 //! a time, because client retries can overload such a cluster indefinitely.
 
-use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
+use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Options, Span, Time, View,
@@ -441,9 +441,9 @@ impl World {
         let process = &self.processes[position];
         let is_suspended = process.paused || process.clock.is_frozen(now);
         let mut waiting = std::mem::take(&mut self.availability.members[position].waiting);
-        waiting.retain(|pending| pending.connection == OPERATOR || self.endpoint_of(pending.connection).is_some());
+        waiting.retain(|pending| pending.connection.is_local() || self.endpoint_of(pending.connection).is_some());
         for pending in &mut waiting {
-            if is_suspended || pending.connection != OPERATOR && self.clients[self.client_of(pending.connection)].paused
+            if is_suspended || !pending.connection.is_local() && self.clients[self.client_of(pending.connection)].paused
             {
                 pending.since = now;
             }

@@ -69,6 +69,7 @@ impl World {
             return false;
         }
         (self.settles_at, self.catch_up_index) = (None, None);
+        self.end_etcd_clients();
         let is_member = |id: &NodeId| self.ghost.as_ref().is_some_and(|ghost| !ghost.is_removed(*id));
         if let Some(id) = self.calm.down_member.filter(|id| is_member(id) && self.are_all_running_members_stable()) {
             self.budget.restore_stable_member(id);

@@ -536,6 +536,9 @@ impl World {
         };
         let payload = request.clone();
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
+        if self.send_as_etcd_call(self.records.len() - 1) {
+            return;
+        }
         let deadline = match (origin, self.phase) {
             // An operation of the liveness phase must succeed, so its deadline is the end of the phase.
             (Origin::Liveness, Phase::Liveness(bound)) => bound,
@@ -603,7 +606,7 @@ impl World {
     }
 
     /// Schedules whatever follows an operation, regardless of its outcome: plan lines, and the client's next operation.
-    fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
+    pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         let now = self.now();
         for line in self.plan.on_operation_end(client_id, number) {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
@@ -630,6 +633,7 @@ impl World {
         client.held.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let held_begins = mem::take(&mut client.held);
         let pending = mem::take(&mut client.pending);
+        self.restart_etcd_client(client_id);
         self.disconnect_client(client_id, false);
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];
@@ -653,6 +657,7 @@ impl World {
     /// Breaks all connections of a client, including those being opened. `notify` is false if the client's process
     /// is dead.
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
+        self.disconnect_etcd_client(client_id);
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
             let endpoint_state = &mut self.clients[usize::from(client_id)].endpoints[endpoint];
             let was_open = endpoint_state.is_connecting || endpoint_state.connection.is_some();

@@ -9,6 +9,7 @@ use super::{
     Moment, World, callers,
     client_driver::OPERATOR,
     disk::UnsyncedWrite,
+    etcd::is_gateway,
     event_queue::Class,
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
@@ -84,6 +85,7 @@ impl World {
             | Scheduled::Watch { .. }
             | Scheduled::Claim { .. }
             | Scheduled::StoreRequest { .. } => self.process_client_item(item),
+            Scheduled::Etcd(step) => self.process_etcd_step(step),
             Scheduled::FinalOperation { client } => self.begin_final_operation(client),
         }
     }
@@ -246,7 +248,7 @@ impl World {
         }
     }
 
-    fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
+    pub(super) fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
         let process = &self.processes[usize::from(id.0)];
         process.is_running() && process.incarnation == incarnation
     }
@@ -300,6 +302,10 @@ impl World {
                 return self.broadcast(id, to.iter(), message);
             }
             Output::Reply { connection, response } => self.reply(id, incarnation, connection, response),
+            Output::Close { connection, why: CloseReason::Stopping } if is_gateway(connection) => {
+                self.close_for_gateway(id, connection);
+                true
+            }
             Output::Close { connection, why: CloseReason::Stopping } => {
                 self.break_connection(connection, Span::ZERO);
                 true
@@ -421,6 +427,10 @@ impl World {
             self.on_operator_response(id, &response);
         }
         let Some(response) = self.round_trip(response) else { return false };
+        if is_gateway(connection) {
+            self.respond_to_gateway(id, connection, response);
+            return self.trigger(&sends, false);
+        }
         let position = connection.0 as usize;
         let current = self
             .connections

@@ -65,6 +65,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Stopped { node: id });
         }
+        self.stop_gateway(id);
         match self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
             Some(restart_after) => {
@@ -78,6 +79,7 @@ impl World {
     /// machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
+        self.drop_gateway(id, is_power_loss);
         let now = self.now();
         self.availability.on_stop(id, now);
         self.free_resources(id);
@@ -273,6 +275,7 @@ impl World {
             return false;
         }
         self.mark_resume(id);
+        self.wake_gateway(id);
         self.availability.disturb(id, now);
         if self.listener.is_some() {
             self.trace(TraceEvent::Resumed { end: Endpoint::Node(id) });
@@ -303,6 +306,7 @@ impl World {
             self.waiters.disturb(client_id, now);
         }
         self.schedule_client_timer(client_id);
+        self.wake_etcd_client(client_id);
     }
 
     /// Counts an item as in flight on its link again, after it has waited for a paused receiver.

@@ -93,9 +93,11 @@ impl World {
         self.check_message_budget();
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
+        let within = within + self.etcd_recovery_time();
         (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
         self.phase_start = self.progress();
         self.release_claims();
+        self.wake_gateways();
         self.begin_final_operations();
     }
 
@@ -198,7 +200,10 @@ impl World {
     /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, this is
     /// no longer checked: they accept no events, and a late copy of a request may still change the store.
     fn are_watches_and_claims_done(&self) -> bool {
-        self.settles_at.is_some() || self.lagging_watchers().next().is_none() && self.unfinished_claims().is_none()
+        self.settles_at.is_some()
+            || self.lagging_watchers().next().is_none()
+                && self.unfinished_claims().is_none()
+                && self.unfinished_etcd_work().is_none()
     }
 
     /// Whether all stable members have the same commit index and the same applied index. Checked some time after the
@@ -274,7 +279,7 @@ impl World {
                 ));
             }
         }
-        if let Some(unfinished) = self.unfinished_claims() {
+        for unfinished in self.unfinished_claims().map(String::from).into_iter().chain(self.unfinished_etcd_work()) {
             text.push_str(&format!(" {unfinished};"));
         }
         for client_id in self.lagging_watchers() {

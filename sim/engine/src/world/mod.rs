@@ -23,6 +23,7 @@
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `store_clients`, `model_check` | clients with any request of the store, and the comparison with its model |
+//! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -54,6 +55,7 @@ pub mod clock;
 mod coverage;
 pub mod disk;
 mod driver;
+mod etcd;
 pub mod event_queue;
 mod extents;
 pub mod fault_budget;
@@ -168,6 +170,7 @@ pub struct World {
     change_log: ChangeLog,
     claim_log: ClaimLog,
     model_check: ModelCheck,
+    etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
     /// A recovery from unsealed disks, which were read in the middle of the run.
@@ -282,6 +285,7 @@ impl World {
             // Only the store can be watched, and only the store has a lock.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
+            workload.etcd = Default::default();
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
@@ -303,6 +307,7 @@ impl World {
         self.change_log = ChangeLog::default();
         self.claim_log = ClaimLog::default();
         self.model_check = ModelCheck::new(StoreModel::new(WorkLimits::DEFAULT, scenario.cluster.quota_bytes));
+        self.etcd = etcd::Etcd::default();
         self.backup = BackupCopy::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
@@ -348,6 +353,7 @@ impl World {
             self.queue.put(Time(start), Class::Ready, Scheduled::Start { node: process.id, incarnation: 0 });
         }
         self.create_clients();
+        self.create_etcd_clients();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
             self.trace_priorities();
         }

@@ -1,7 +1,10 @@
 //! Items of the event queue: everything that is scheduled to happen, unless it is cancelled or its target has
 //! restarted.
 
-use super::{bulk_lane::LaneSignal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
+use super::{
+    bulk_lane::LaneSignal, claims::ClaimStep, etcd::EtcdStep, faults::Occurrence, trace_event::MessageId,
+    watches::WatchStep,
+};
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,
@@ -141,6 +144,8 @@ pub enum Scheduled {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
     },
+    /// An event for a gateway, an etcd client, or a connection between them.
+    Etcd(EtcdStep),
     /// A client attempts the next operation of the liveness phase.
     FinalOperation {
         client: u8,
@@ -201,6 +206,7 @@ impl Scheduled {
             Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
             Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
+            Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),

@@ -2,6 +2,7 @@
 
 use super::{
     World,
+    etcd::EtcdStep,
     network::{Arrivals, BlockId},
     process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
@@ -214,6 +215,7 @@ fn message_id_of(item: &Scheduled) -> Option<MessageId> {
         Scheduled::Deliver { message_id, .. }
         | Scheduled::Request { message_id, .. }
         | Scheduled::Response { message_id, .. }
+        | Scheduled::Etcd(EtcdStep::Segment { message_id, .. })
         | Scheduled::ClientClosed { message_id, .. } => Some(*message_id),
         _ => None,
     }

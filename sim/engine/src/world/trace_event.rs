@@ -314,7 +314,7 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    /// A client obtains, uses or loses a claim, or observes a leader.
+    /// A client obtains, uses or loses a claim, observes a leader, or uses a stream of etcd's protocol.
     Claim {
         client: u8,
         /// A word or two for diagrams.

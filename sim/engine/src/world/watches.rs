@@ -5,7 +5,7 @@
 //! repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
 
 use super::{
-    World, claims::is_claim_key, client::SimClient, event_queue::Class, scheduled::Scheduled,
+    World, claims::is_claim_key, client::SimClient, etcd::is_etcd_key, event_queue::Class, scheduled::Scheduled,
     store_clients::is_bank_key,
 };
 use crate::{
@@ -95,8 +95,9 @@ impl World {
             for change in &changes {
                 self.change_log.latest = revision;
                 self.check_claim_change(&change.event());
+                self.record_etcd_event(&change.event());
                 let key = &change.after.key;
-                if is_claim_key(key) || is_bank_key(key) || is_random_key(key) {
+                if is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
                     self.change_log.left_out.add(number, existed, !change.deleted);
                 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::scenario::{Liveness, Scenario};
+use crate::world::client_driver::OPERATOR;
 use iosdb_core::{Caller, Index, SessionId};
 
 type Case = (&'static str, fn(&mut World, Time, NodeId, NodeId));

@@ -76,7 +76,9 @@ impl World {
     /// learn of its deadline late, but it must be closed after any step from then on.
     pub(in crate::world) fn continue_close(&mut self, client_id: u8, is_closed: bool) {
         let client = &self.clients[usize::from(client_id)];
-        if is_closed && client.pending.is_empty() && client.watches.is_empty() {
+        // Closing the native client does not end etcd calls. They end with the process.
+        let has_native_requests = || client.pending.iter().any(|position| !self.is_etcd_call(client_id, *position));
+        if is_closed && !has_native_requests() && client.watches.is_empty() {
             self.crash_client(client_id);
         } else if is_closed {
             self.report_violation(Oracle::Liveness, format!("c{client_id} is closed before its requests have ended"));

@@ -1,0 +1,26 @@
+//! Draws the clients that speak etcd's protocol.
+
+use super::Draw;
+use crate::scenario::{Cluster, EtcdWorkload, Scenario};
+
+/// Half of all swarm scenarios get etcd clients. Each kind of call is on in about half of those.
+pub(super) fn add_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
+    if draw.coin() {
+        return;
+    }
+    // Further calls need the whole history. Some seeds keep a short one, so that the store trims it under etcd watches.
+    if !draw.one_in(3) {
+        cluster.history_bytes = cluster.history_bytes.max(Cluster::default().history_bytes);
+    }
+    let keeps_history = cluster.keeps_whole_history();
+    let mut count = |is_possible: bool| if is_possible && !draw.one_in(3) { draw.log_uniform(8, 80) as u32 } else { 0 };
+    let (calls, watch_requests, lease_calls) = (count(keeps_history), count(true), count(keeps_history));
+    workload.etcd = EtcdWorkload {
+        clients: draw.range(1, u64::from(cluster.clients.clamp(1, 3))) as u8,
+        calls,
+        watch_requests,
+        lease_calls,
+        uses_json: draw.one_in(6),
+        buffer_bytes: if draw.coin() { (draw.log_uniform(32, 1000) as u32).max(workload.value / 2) } else { 0 },
+    };
+}

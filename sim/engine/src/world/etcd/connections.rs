@@ -1,0 +1,215 @@
+//! The connections between etcd clients and gateways: byte streams on the simulated links.
+//!
+//! A stream cannot skip bytes. So if the network loses or damages a segment, nothing more arrives in that direction,
+//! and both ends later learn that the connection is broken. Bytes for a paused process wait in its receive buffer.
+
+use super::EtcdStep;
+use crate::{
+    choice::Stream,
+    scenario::{MessageKind, event::Subject},
+    world::{
+        Phase, World,
+        event_queue::Class,
+        network::MessageKey,
+        scheduled::Scheduled,
+        trace_event::{Loss, MessageId, TraceEvent},
+    },
+};
+use bytes::Bytes;
+use iosdb_core::{ConnectionId, NodeId, Span, message::Role};
+use std::collections::VecDeque;
+
+/// The longest time until keep-alives detect a broken connection.
+const DETECTION_TIME_MAX: Span = Span::millis(300);
+
+pub(super) struct Connection {
+    client: u8,
+    pub node: NodeId,
+    member_end: MemberEnd,
+    /// The segments in flight to the client, and those to the member. An empty segment ends the stream.
+    in_flight: [VecDeque<Bytes>; 2],
+    /// For each direction: whether the sender has closed it, or a segment was lost.
+    is_cut: [bool; 2],
+    /// The bytes that the client has not read yet.
+    pub received: Vec<u8>,
+    /// Whether the client's end knows that no more bytes arrive.
+    pub has_ended: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemberEnd {
+    /// No segment has arrived yet.
+    New,
+    Open,
+    Closed,
+}
+
+impl World {
+    /// Opens a connection to a random member. In the liveness phase, that member is stable and, if possible, votes.
+    pub(super) fn open_etcd_connection(&mut self, client: u8) -> usize {
+        let connection = self.etcd.connections.len();
+        let mut members: Vec<NodeId> = match self.phase {
+            Phase::Liveness(_) => self.budget.stable_members().iter().collect(),
+            _ => self.processes.iter().filter(|process| !process.is_spare).map(|process| process.id).collect(),
+        };
+        let votes = |id: &NodeId| {
+            self.processes[usize::from(id.0)].node.as_ref().is_some_and(|node| node.status().role != Role::Learner)
+        };
+        if self.phase != Phase::Safety && members.iter().any(votes) {
+            members.retain(votes);
+        }
+        let bits = self.choose.u64(Stream::Etcd, &[connection as u64]);
+        self.etcd.connections.push(Connection {
+            client,
+            node: members[(bits % members.len() as u64) as usize],
+            member_end: MemberEnd::New,
+            in_flight: Default::default(),
+            is_cut: [false; 2],
+            received: Vec::new(),
+            has_ended: false,
+        });
+        connection
+    }
+
+    fn etcd_link(&self, connection: usize, is_to_member: bool) -> (u8, u8) {
+        let Connection { client, node, .. } = self.etcd.connections[connection];
+        let client = self.scenario.cluster.nodes + client;
+        if is_to_member { (client, node.0) } else { (node.0, client) }
+    }
+
+    pub(in crate::world) fn link_of_etcd_step(&self, step: EtcdStep) -> Option<(u8, u8)> {
+        let EtcdStep::Segment { connection, is_to_member, .. } = step else { return None };
+        Some(self.etcd_link(connection, is_to_member))
+    }
+
+    pub(super) fn send_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
+        if !bytes.is_empty() {
+            self.transmit_segment(connection, is_to_member, bytes);
+        }
+    }
+
+    /// Closes one end of a connection. The other end learns of that after all earlier bytes.
+    pub(super) fn close_etcd_connection(&mut self, connection: usize, is_by_client: bool) {
+        self.transmit_segment(connection, is_by_client, Bytes::new());
+        let state = &mut self.etcd.connections[connection];
+        state.is_cut[usize::from(is_by_client)] = true;
+        if !is_by_client {
+            state.member_end = MemberEnd::Closed;
+        }
+    }
+
+    fn transmit_segment(&mut self, connection: usize, is_to_member: bool, bytes: Bytes) {
+        let direction = usize::from(is_to_member);
+        if self.etcd.connections[connection].is_cut[direction] {
+            return;
+        }
+        let link = self.etcd_link(connection, is_to_member);
+        let kind = if is_to_member { MessageKind::Request } else { MessageKind::Response };
+        let subject = Subject { kind, view: None, index: None };
+        let leaves_at = self.departure_time(link, || bytes.len() as u64);
+        let arrivals = self.send_on_link(leaves_at, link, MessageKey { subject, number: 1 << 62 | connection as u64 });
+        let message_id = self.next_message_id();
+        if self.listener.is_some() {
+            let text = if bytes.is_empty() { "HungUp".into() } else { format!("Http {} bytes", bytes.len()) };
+            self.trace_sent(message_id, link, subject, arrivals, text);
+        }
+        match (arrivals.iter().next(), arrivals.damage) {
+            (Some(at), None) => {
+                self.etcd.connections[connection].in_flight[direction].push_back(bytes);
+                self.queue.put(
+                    at,
+                    Class::Ready,
+                    Scheduled::Etcd(EtcdStep::Segment { connection, is_to_member, message_id }),
+                );
+            }
+            (arrival, _) => {
+                if arrival.is_some() {
+                    self.network.arrived(link.0, link.1);
+                }
+                self.etcd.connections[connection].is_cut[direction] = true;
+                self.schedule_reset(connection);
+            }
+        }
+    }
+
+    fn schedule_reset(&mut self, connection: usize) {
+        let delay = self.choose.span((Span::ZERO, DETECTION_TIME_MAX), Stream::Etcd, &[connection as u64, 0, 0, 0]);
+        self.schedule_after(Some(delay), Scheduled::Etcd(EtcdStep::Reset { connection }));
+    }
+
+    pub(super) fn receive_segment(&mut self, connection: usize, is_to_member: bool, message_id: MessageId) {
+        let (from, to) = self.etcd_link(connection, is_to_member);
+        self.network.arrived(from, to);
+        let state = &mut self.etcd.connections[connection];
+        let bytes = state.in_flight[usize::from(is_to_member)].pop_front().expect("each segment arrives once");
+        let is_received = if is_to_member {
+            self.receive_at_gateway(connection, &bytes)
+        } else if state.has_ended {
+            false
+        } else {
+            state.received.extend_from_slice(&bytes);
+            state.has_ended = bytes.is_empty();
+            let client = state.client;
+            self.wake_etcd_client(client);
+            true
+        };
+        if self.listener.is_some() {
+            let lost = TraceEvent::Lost { message_id, why: Loss::ConnectionClosed };
+            self.trace(if is_received { TraceEvent::Delivered { message_id } } else { lost });
+        }
+    }
+
+    /// Returns false if the member's end of the connection is closed.
+    fn receive_at_gateway(&mut self, connection: usize, bytes: &[u8]) -> bool {
+        let Connection { node, member_end, .. } = self.etcd.connections[connection];
+        let (id, process) = (ConnectionId(connection as u64), &self.processes[usize::from(node.0)]);
+        match member_end {
+            MemberEnd::Closed => return false,
+            MemberEnd::Open => {}
+            MemberEnd::New if process.is_running() => self.gateway(node).connect(id),
+            MemberEnd::New => {
+                self.break_member_end(connection, process.is_powered_off);
+                return false;
+            }
+        }
+        if bytes.is_empty() {
+            self.gateway(node).disconnect(id);
+        } else {
+            self.gateway(node).receive(id, bytes);
+        }
+        self.etcd.connections[connection].member_end =
+            if bytes.is_empty() { MemberEnd::Closed } else { MemberEnd::Open };
+        self.wake_gateway(node);
+        true
+    }
+
+    pub(super) fn reset_etcd_connection(&mut self, connection: usize) {
+        let state = &mut self.etcd.connections[connection];
+        (state.is_cut, state.has_ended) = ([true; 2], true);
+        let (client, node) = (state.client, state.node);
+        if std::mem::replace(&mut state.member_end, MemberEnd::Closed) == MemberEnd::Open {
+            self.gateway(node).disconnect(ConnectionId(connection as u64));
+            self.wake_gateway(node);
+        }
+        self.wake_etcd_client(client);
+    }
+
+    pub(super) fn break_etcd_connections(&mut self, node: NodeId, is_power_loss: bool) {
+        for connection in 0..self.etcd.connections.len() {
+            let state = &self.etcd.connections[connection];
+            if state.node == node && state.member_end == MemberEnd::Open {
+                self.break_member_end(connection, is_power_loss);
+            }
+        }
+    }
+
+    /// A machine closes the connections of a dead process, but a machine without power sends nothing.
+    fn break_member_end(&mut self, connection: usize, is_powered_off: bool) {
+        if is_powered_off {
+            self.etcd.connections[connection].member_end = MemberEnd::Closed;
+            self.schedule_reset(connection);
+        } else {
+            self.close_etcd_connection(connection, false);
+        }
+    }
+}

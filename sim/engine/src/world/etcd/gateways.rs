@@ -1,0 +1,170 @@
+//! The driver of a member's gateway. It passes inputs, responses and the member's status as `runtime/` does.
+//!
+//! A gateway begins with its first connection, and dies with the member's process. It is a client of its node, so it is
+//! silent whenever the simulator silences all clients. Its sessions expire meanwhile, and it has to recover from that.
+
+use super::{EtcdStep, Timer, operations::position_of_agent};
+use crate::{
+    choice::Stream,
+    world::{World, client_driver::OPERATOR},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    ConnectionId, Input, NodeId, Time,
+    message::{Admin, Body, ClientResponse, Storage},
+    service::Service,
+};
+use iosdb_gateway::{Gateway, Limits, MemberStatus};
+
+/// Whether a connection of a node belongs to its gateway.
+pub fn is_gateway(connection: ConnectionId) -> bool {
+    connection.is_local() && connection != OPERATOR
+}
+
+pub(super) struct SimGateway {
+    pub gateway: Gateway,
+    timer: Timer,
+}
+
+impl World {
+    /// The gateway of a running member.
+    pub(super) fn gateway(&mut self, id: NodeId) -> &mut Gateway {
+        let create = || {
+            let incarnation = self.processes[usize::from(id.0)].incarnation;
+            let seed = self.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
+            let progress_interval = self.scenario.cluster.options.election_timeout.times(2);
+            let mut limits = Limits { progress_interval, ..Limits::default() };
+            if let bytes @ 1.. = self.scenario.workload.etcd.buffer_bytes {
+                limits.watch_credit_bytes = bytes;
+                (limits.unread_bytes_max, limits.fragment_bytes) = (bytes as usize, bytes as usize);
+            }
+            SimGateway { gateway: Gateway::new("http", limits, seed), timer: Timer::default() }
+        };
+        &mut self.etcd.gateways.entry(id).or_insert_with(create).gateway
+    }
+
+    fn local_time(&mut self, id: NodeId) -> Time {
+        self.processes[usize::from(id.0)].clock.read(self.queue.now())
+    }
+
+    pub(in crate::world) fn wake_gateway(&mut self, id: NodeId) {
+        self.schedule_gateway(id, self.now());
+    }
+
+    pub(in crate::world) fn wake_gateways(&mut self) {
+        (0..self.scenario.cluster.nodes).for_each(|id| self.wake_gateway(NodeId(id)));
+    }
+
+    fn schedule_gateway(&mut self, node: NodeId, at: Time) {
+        if let Some(SimGateway { timer, .. }) = self.etcd.gateways.get_mut(&node) {
+            timer.set(&mut self.queue, at, EtcdStep::GatewayTurn { node });
+        }
+    }
+
+    pub(in crate::world) fn respond_to_gateway(&mut self, id: NodeId, to: ConnectionId, response: ClientResponse) {
+        let now = self.local_time(id);
+        self.gateway(id).node_responded(now, to, response);
+        self.wake_gateway(id);
+    }
+
+    pub(in crate::world) fn close_for_gateway(&mut self, id: NodeId, connection: ConnectionId) {
+        let now = self.local_time(id);
+        self.availability.on_close(id, connection);
+        self.gateway(id).node_closed(now, connection);
+        self.wake_gateway(id);
+    }
+
+    pub(super) fn turn_gateway(&mut self, id: NodeId) {
+        self.etcd.gateways.get_mut(&id).expect("a timer ends with its gateway").timer = Timer::default();
+        let process = &self.processes[usize::from(id.0)];
+        if process.paused || self.settles_at.is_some() || self.etcd.clients.is_empty() {
+            return;
+        }
+        let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
+        let has_leader = member.status.leader.is_some();
+        if !has_leader {
+            self.etcd.leaderless_at.insert(id, self.now());
+        }
+        self.etcd.compacted = self.etcd.compacted.max(member.oldest_revision.0.cast_signed());
+        let (gateway, mut inputs) = (self.gateway(id), Vec::new());
+        gateway.turn(now, member);
+        // The only request for the driver is the readiness check of the health service.
+        for request in gateway.take_requests() {
+            let response = http::Response::builder().status(if has_leader { 200 } else { 503 });
+            gateway.respond_to(request.id, response.body(Bytes::new()).expect("the status is valid"));
+        }
+        gateway.take_inputs(&mut inputs);
+        let deadline = if gateway.is_active() { Some(now) } else { gateway.deadline() };
+        if let Some(deadline) = deadline {
+            self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));
+        }
+        self.flush_gateway(id);
+        for input in inputs {
+            if self.is_alive(id, incarnation) {
+                self.pass_to_node(id, input);
+            }
+        }
+    }
+
+    fn member_status(&self, id: NodeId) -> MemberStatus {
+        let process = &self.processes[usize::from(id.0)];
+        let node = process.node.as_ref().expect("a gateway dies with its node");
+        let store = node.service().store().expect("only the store has etcd clients");
+        let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
+        let (status, unix_ns) = (node.status(), self.now().0);
+        MemberStatus { status, oldest_revision: store.oldest(), usage: store.usage(), storage, unix_ns }
+    }
+
+    /// Passes an input of the gateway to its node. The oracles see it like the input of any other client.
+    fn pass_to_node(&mut self, id: NodeId, input: Input) {
+        match &input {
+            Input::Client { connection, request } => {
+                if let Body::Write { session, sequence, .. } = request.body
+                    && let Some(position) = request.caller.borrowed().program().and_then(position_of_agent)
+                {
+                    self.records[position].key = Some((session, sequence));
+                }
+                if matches!(request.body, Body::Admin(Admin::Transfer { .. })) {
+                    self.waiters.on_operator_request();
+                }
+                self.outcome.marks.record_request(request);
+                self.check(|ghost| ghost.on_request(id, *connection, request));
+                self.availability.on_request(id, *connection, request, self.queue.now());
+            }
+            Input::ClientClosed { connection } => self.availability.on_close(id, *connection),
+            other => unreachable!("a gateway does not produce {other:?}"),
+        }
+        self.step_node(id, input, None);
+    }
+
+    fn flush_gateway(&mut self, id: NodeId) {
+        for connection in self.gateway(id).take_unsent() {
+            let bytes = self.gateway(id).take_output(connection);
+            self.send_segment(connection.0 as usize, false, bytes);
+        }
+        for (connection, _) in self.gateway(id).take_closed() {
+            self.gateway(id).disconnect(connection);
+            self.close_etcd_connection(connection.0 as usize, false);
+        }
+        if self.gateway(id).is_active() {
+            self.wake_gateway(id);
+        }
+    }
+
+    /// Ends the calls at a member that has shut down.
+    pub(in crate::world) fn stop_gateway(&mut self, id: NodeId) {
+        if self.etcd.gateways.contains_key(&id) {
+            let now = self.local_time(id);
+            self.gateway(id).stop(now);
+            self.flush_gateway(id);
+        }
+    }
+
+    /// Removes the gateway of a member whose process has ended.
+    pub(in crate::world) fn drop_gateway(&mut self, id: NodeId, is_power_loss: bool) {
+        if let Some(mut dead) = self.etcd.gateways.remove(&id) {
+            dead.timer.cancel(&mut self.queue);
+            self.break_etcd_connections(id, is_power_loss);
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! Random calls of the service `KV`, and the check of its replies.
+//!
+//! A reply that reports a change must be what the model returns for the state before its revision, and the store must
+//! have made exactly the model's changes at that revision. Any other reply must be what the model returns for the state
+//! at its revision. The log is executed in order, so a call cannot take effect before a revision that was executed when
+//! the call began. Together, these rules are linearizability.
+
+use super::{
+    calls::{Context, Failure, Method, Verdict, brief},
+    ensure,
+    model::{Execution, entry_of},
+};
+use crate::{coverage::Mark, subject::Random, world::World};
+use bytes::Bytes;
+use iosdb_gateway::messages::{
+    etcdserverpb::{
+        CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
+        ResponseHeader, TxnRequest,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+        response_op::Response,
+    },
+    mvccpb::event::EventType,
+};
+use std::rc::Rc;
+
+/// The number of keys that random calls write.
+const KEY_COUNT: u64 = 5;
+const COMPACTED: &str = "required revision has been compacted";
+const FUTURE_REVISION: &str = "required revision is a future revision";
+
+/// Draws the parts of one request.
+pub(super) struct RequestGenerator<'a> {
+    pub random: &'a mut Random,
+    pub executed: i64,
+    pub compacted: i64,
+    value: Bytes,
+    lease: i64,
+    /// The keys that the request does not write yet. etcd refuses a transaction that writes a key twice.
+    unwritten: Vec<u64>,
+}
+
+fn key(number: u64) -> Bytes {
+    format!("etcd/k{number}").into()
+}
+
+impl RequestGenerator<'_> {
+    /// A range among the keys of random calls, or among the keys of the other workloads.
+    pub fn keys(&mut self) -> (Bytes, Bytes) {
+        let first = self.random.below(KEY_COUNT);
+        match self.random.below(8) {
+            0 => ("\0".into(), "\0".into()),
+            1 => ("k".into(), "l".into()),
+            2 => ("k0".into(), Bytes::new()),
+            3 => ("etcd/".into(), "etcd0".into()),
+            4 => (key(first), "\0".into()),
+            5 => (key(first), key(first + 1 + self.random.below(3))),
+            _ => (key(first), Bytes::new()),
+        }
+    }
+
+    /// A recent revision, or one at the edge of the last compaction.
+    pub fn revision(&mut self) -> i64 {
+        let is_at_edge = self.compacted > 0 && self.random.one_in(3);
+        let (base, spread) = if is_at_edge { (self.compacted + 1, 3) } else { (self.executed, 8) };
+        (base - self.random.below(spread) as i64).clamp(1, self.executed.max(1))
+    }
+
+    fn revision_or_zero(&mut self, one_in: u64) -> i64 {
+        if self.random.one_in(one_in) { self.revision() } else { 0 }
+    }
+
+    fn range(&mut self) -> RangeRequest {
+        let (key, range_end) = self.keys();
+        // Without an order, etcd sorts only a part of the range by the target.
+        let sort_order = self.random.below(3) as i32;
+        RangeRequest {
+            key,
+            range_end,
+            limit: if self.random.one_in(2) { self.random.below(4) as i64 } else { 0 },
+            revision: self.revision_or_zero(3),
+            sort_order,
+            sort_target: if sort_order == 0 { 0 } else { self.random.below(5) as i32 },
+            serializable: self.random.one_in(4),
+            keys_only: self.random.one_in(4),
+            count_only: self.random.one_in(8),
+            min_mod_revision: self.revision_or_zero(10),
+            max_mod_revision: self.revision_or_zero(10),
+            min_create_revision: self.revision_or_zero(10),
+            max_create_revision: self.revision_or_zero(10),
+        }
+    }
+
+    fn operation(&mut self, depth: u32) -> Request {
+        let kind = self.random.below(10);
+        if kind < 3 && depth < 2 && (depth == 0 || kind == 0) {
+            return Request::RequestTxn(self.transaction(depth + 1));
+        }
+        if kind < 5 || self.unwritten.is_empty() {
+            let mut range = self.range();
+            if depth == 0 && self.random.one_in(10) {
+                range.revision = self.executed + 1 + self.random.below(2) as i64;
+            }
+            return Request::RequestRange(range);
+        }
+        let key = key(self.unwritten.swap_remove(self.random.below(self.unwritten.len() as u64) as usize));
+        let prev_kv = self.random.one_in(2);
+        if kind == 5 {
+            let range_end = if depth == 0 && self.random.one_in(2) { "etcd/l".into() } else { Bytes::new() };
+            return Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv });
+        }
+        let (ignore_value, ignore_lease) = (self.random.one_in(10), self.random.one_in(10));
+        let value = if ignore_value { Bytes::new() } else { self.value.clone() };
+        let lease = if !ignore_lease && self.random.one_in(2) { self.lease } else { 0 };
+        Request::RequestPut(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
+    }
+
+    fn transaction(&mut self, depth: u32) -> TxnRequest {
+        let compare = (0..self.random.below(3)).map(|_| self.compare()).collect();
+        let mut branch = |length_max: u64| {
+            let length = self.random.below(length_max + 1);
+            (0..length).map(|_| RequestOp { request: Some(self.operation(depth)) }).collect()
+        };
+        TxnRequest { compare, success: branch(4), failure: branch(2) }
+    }
+
+    fn compare(&mut self) -> Compare {
+        let (key, range_end) = self.keys();
+        let target = match self.random.below(5) {
+            0 => TargetUnion::Version(self.random.below(3) as i64),
+            1 => TargetUnion::CreateRevision(self.revision_or_zero(2)),
+            2 => TargetUnion::ModRevision(self.revision_or_zero(2)),
+            3 => TargetUnion::Lease(*self.random.pick(&[0, self.lease])),
+            _ => TargetUnion::Value(self.value.clone()),
+        };
+        Compare { range_end, result: self.random.below(4) as i32, ..equals(key, target) }
+    }
+}
+
+/// A compare that holds if a field of the key equals the operand.
+pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
+    let target = match operand {
+        TargetUnion::Version(_) => CompareTarget::Version,
+        TargetUnion::CreateRevision(_) => CompareTarget::Create,
+        TargetUnion::ModRevision(_) => CompareTarget::Mod,
+        TargetUnion::Value(_) => CompareTarget::Value,
+        TargetUnion::Lease(_) => CompareTarget::Lease,
+    };
+    let (result, target_union) = (CompareResult::Equal.into(), Some(operand));
+    Compare { result, target: target.into(), key, range_end: Bytes::new(), target_union }
+}
+
+/// The ranges, puts and deletions of a request, in all branches.
+fn leaves(request: &Request) -> Vec<&Request> {
+    let Request::RequestTxn(TxnRequest { success, failure, .. }) = request else { return vec![request] };
+    success.iter().chain(failure).filter_map(|operation| operation.request.as_ref()).flat_map(leaves).collect()
+}
+
+/// The ranges, puts and deletions that were executed, with their responses.
+fn executed<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a Request, &'a Response)> {
+    let (Request::RequestTxn(transaction), Response::ResponseTxn(reply)) = (request, response) else {
+        return vec![(request, response)];
+    };
+    let branch = if reply.succeeded { &transaction.success } else { &transaction.failure };
+    let pairs = branch
+        .iter()
+        .zip(&reply.responses)
+        .filter_map(|(one, other)| one.request.as_ref().zip(other.response.as_ref()));
+    pairs.flat_map(|(request, response)| executed(request, response)).collect()
+}
+
+fn is_serializable(request: &Request) -> bool {
+    let leaves = leaves(request);
+    !leaves.is_empty() && leaves.iter().all(|leaf| matches!(leaf, Request::RequestRange(range) if range.serializable))
+}
+
+fn header_of(response: &mut Response) -> &mut Option<ResponseHeader> {
+    match response {
+        Response::ResponseRange(range) => &mut range.header,
+        Response::ResponsePut(put) => &mut put.header,
+        Response::ResponseDeleteRange(delete) => &mut delete.header,
+        Response::ResponseTxn(transaction) => &mut transaction.header,
+    }
+}
+
+pub(super) fn revision_of(header: Option<ResponseHeader>) -> Result<i64, String> {
+    header.map(|header| header.revision).ok_or_else(|| "the reply has no header".to_owned())
+}
+
+impl World {
+    pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
+        let (executed, compacted, state) = (self.executed_revision(), self.etcd.compacted, self.etcd_client(client));
+        let (value, lease, unwritten) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
+        RequestGenerator { random, executed, compacted, value, lease, unwritten }
+    }
+
+    pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {
+        let mut generator = self.request_generator(client, random);
+        // Bank clients read old revisions, and do not expect a compaction.
+        if generator.random.one_in(10) && self.scenario.workload.bank_clients == 0 {
+            self.call_compact(client, generator.revision());
+        } else {
+            self.call_kv_method(client, generator.operation(0), Method::unary, |_, _| {});
+        }
+    }
+
+    /// Calls the method for a request, and checks the reply. Then `finish` gets the reply with its revision.
+    pub(super) fn call_kv_method(
+        &mut self,
+        client: u8,
+        request: Request,
+        method: impl FnOnce(&'static str) -> Method,
+        finish: impl Fn(&mut World, Result<(i64, Response), Failure>) + 'static,
+    ) {
+        let request = Rc::new(request);
+        let sent = request.clone();
+        let check = move |world: &mut World, context: &Context, reply: Result<Response, Failure>| {
+            let result = match reply {
+                Ok(mut response) => {
+                    let revision = revision_of(header_of(&mut response).take())?;
+                    world.check_kv_reply(context, &sent, revision, &response).map(|()| Ok((revision, response)))
+                }
+                Err(failure) => world.check_kv_failure(context, &sent, &failure).map(|()| Err(failure)),
+            };
+            finish(world, result.map_err(|why| format!("{why}, for {}", brief(&sent)))?);
+            Ok(())
+        };
+        macro_rules! call {
+            ($path:literal, $message:ident, $wrap:path) => {
+                self.call(client, method($path), std::slice::from_ref($message), move |world, context, reply| {
+                    check(world, context, reply.map($wrap))
+                })
+            };
+        }
+        match &*request {
+            Request::RequestRange(range) => call!("/etcdserverpb.KV/Range", range, Response::ResponseRange),
+            Request::RequestPut(put) => call!("/etcdserverpb.KV/Put", put, Response::ResponsePut),
+            Request::RequestDeleteRange(delete) => {
+                call!("/etcdserverpb.KV/DeleteRange", delete, Response::ResponseDeleteRange)
+            }
+            Request::RequestTxn(transaction) => call!("/etcdserverpb.KV/Txn", transaction, Response::ResponseTxn),
+        }
+    }
+
+    fn check_kv_reply(&self, context: &Context, request: &Request, revision: i64, response: &Response) -> Verdict {
+        let (mut has_written, is_linearizable) = (false, !is_serializable(request));
+        for pair in executed(request, response) {
+            match pair {
+                (Request::RequestRange(RangeRequest { revision: at @ 1.., .. }), _) => {
+                    ensure!(*at <= revision, "a read of revision {at} succeeds at revision {revision}");
+                    ensure!(
+                        !is_linearizable || *at >= context.compacted,
+                        "a read of the compacted revision {at} succeeds"
+                    );
+                }
+                (Request::RequestPut(put), _) => {
+                    has_written = true;
+                    self.check_lease_exists(context, put.lease)?;
+                }
+                (_, Response::ResponseDeleteRange(delete)) => has_written |= delete.deleted > 0,
+                _ => {}
+            }
+        }
+        let base = revision - i64::from(has_written);
+        if is_linearizable {
+            context.check_fresh(base)?;
+        }
+        let revisions = &self.etcd.revisions;
+        let mut execution = Execution::new(revisions, base);
+        let mut expected = execution.execute(request).ok_or("a put keeps a part of a key that does not exist")?;
+        *header_of(&mut expected) = None;
+        ensure!(
+            *response == expected,
+            "the reply at revision {revision} is {}, not {}",
+            brief(response),
+            brief(&expected)
+        );
+        let changes = revisions.events(base + 1, revision).iter().map(|event| {
+            (entry_of(event).key.clone(), Some(entry_of(event).clone()).filter(|_| event.r#type() == EventType::Put))
+        });
+        let changes = changes.collect();
+        ensure!(execution.writes == changes, "revision {revision} has the changes {}", brief(&changes));
+        Ok(())
+    }
+
+    /// An error has no revision. So its cause must have existed at some time during the call.
+    fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
+        let oldest_seen = if is_serializable(request) { 0 } else { context.executed };
+        let read_revision = |requested| if requested > 0 { requested } else { oldest_seen };
+        for leaf in leaves(request) {
+            match leaf {
+                // Even a read of the current revision can hit a compaction: the gateway reads a range in pages, all at
+                // the revision of the first page.
+                Request::RequestRange(range)
+                    if failure.is(COMPACTED) && read_revision(range.revision) < self.etcd.compacted =>
+                {
+                    self.outcome.marks.insert(Mark::EtcdReadCompacted);
+                    return Ok(());
+                }
+                Request::RequestRange(range) if failure.is(FUTURE_REVISION) && range.revision > oldest_seen => {
+                    return Ok(());
+                }
+                Request::RequestPut(put) if failure.is("requested lease not found") && put.lease != 0 => {
+                    return self.check_lease_ended(put.lease);
+                }
+                Request::RequestPut(put) if failure.is("key not found") && (put.ignore_value || put.ignore_lease) => {
+                    let is_missing = |at| self.etcd.revisions.entries(&put.key, b"", at).next().is_none();
+                    if (context.executed..=self.executed_revision()).any(is_missing) {
+                        return Ok(());
+                    }
+                }
+                _ => {}
+            }
+        }
+        failure.check()
+    }
+
+    fn call_compact(&mut self, client: u8, revision: i64) {
+        let (method, request) =
+            (Method::unary("/etcdserverpb.KV/Compact"), CompactionRequest { revision, physical: false });
+        self.call(
+            client,
+            method,
+            &[request],
+            move |world, context, reply: Result<CompactionResponse, _>| match reply {
+                Ok(reply) => {
+                    ensure!(revision > context.compacted, "revision {revision} is compacted twice");
+                    ensure!(revision <= world.etcd.compacted, "revision {revision} is not compacted");
+                    context.check_fresh(revision_of(reply.header)?)
+                }
+                Err(failure) if failure.is(COMPACTED) && revision <= world.etcd.compacted => Ok(()),
+                Err(failure) if failure.is(FUTURE_REVISION) && revision > context.executed => Ok(()),
+                Err(failure) => failure.check(),
+            },
+        );
+    }
+}

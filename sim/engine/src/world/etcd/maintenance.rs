@@ -1,0 +1,147 @@
+//! Random calls of the services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
+//!
+//! Only the plan of a scenario changes the members, because the fault budget has to know each change in advance. So the
+//! calls that change members name a member that does not exist, and must be refused.
+
+use super::{
+    calls::{Context, Failure, Method, Verdict, brief},
+    ensure,
+    kv::revision_of,
+    or_check_failure,
+};
+use crate::{subject::Random, world::World};
+use iosdb_gateway::messages::etcdserverpb::{
+    AlarmRequest, AlarmResponse, HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest,
+    MemberListResponse, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
+    SnapshotResponse, StatusResponse,
+};
+use prost::Message;
+use std::{cell::Cell, fmt::Debug};
+
+const UNKNOWN_MEMBER: u64 = 99;
+const UNKNOWN_PEER: &str = "http://unknown:2380";
+/// Methods with an empty request, whose reply is only checked for its header.
+const SIMPLE_METHODS: [&str; 5] = [
+    "/etcdserverpb.Maintenance/Defragment",
+    "/etcdserverpb.Auth/AuthDisable",
+    "/etcdserverpb.Auth/AuthStatus",
+    "/grpc.health.v1.Health/Check",
+    "/grpc.health.v1.Health/List",
+];
+
+fn accept(_: &mut World, _: &Context, reply: Result<(), Failure>) -> Verdict {
+    reply.or_else(|failure| failure.check())
+}
+
+impl World {
+    pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
+        let (id, peer_ur_ls) = (UNKNOWN_MEMBER, vec![UNKNOWN_PEER.to_owned()]);
+        match random.below(16) {
+            0 => self.call_refused(
+                client,
+                "/etcdserverpb.Cluster/MemberAdd",
+                MemberAddRequest { peer_ur_ls, is_learner: false },
+            ),
+            1 => self.call_refused(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
+            2 => self.call_refused(client, "/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id }),
+            3 => {
+                self.call_refused(client, "/etcdserverpb.Cluster/MemberUpdate", MemberUpdateRequest { id, peer_ur_ls })
+            }
+            4 => self.call_member_list(client, random.one_in(2)),
+            5 => self.call_move_leader(client, random),
+            6 => self.call_status(client),
+            7 => self.call_snapshot(client),
+            8 => self.call_alarm(client),
+            9 => self.call(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], accept),
+            10 => self.call(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], |world, _, reply| {
+                let HashResponse { header, hash } = or_check_failure!(reply);
+                world.check_hash(revision_of(header)?, hash)
+            }),
+            11..14 => {
+                let revision = self.request_generator(client, random).revision();
+                self.call_hash_kv(client, revision);
+            }
+            _ => self.call(client, Method::unary(SIMPLE_METHODS[random.below(5) as usize]), &[()], accept),
+        }
+    }
+
+    fn call_refused(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
+        self.call(client, Method::unary(path), &[request], |_, _, reply| match reply {
+            Ok(()) => Err("a member that does not exist is changed".to_owned()),
+            Err(Failure::Error(text)) if text.contains("member not found") || text.contains("no new member") => Ok(()),
+            Err(failure) => failure.check(),
+        });
+    }
+
+    fn call_member_list(&mut self, client: u8, linearizable: bool) {
+        let method = Method::unary("/etcdserverpb.Cluster/MemberList");
+        self.call(client, method, &[MemberListRequest { linearizable }], move |world, context, reply| {
+            let MemberListResponse { header, members } = or_check_failure!(reply);
+            let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id);
+            let members_at_start = world.scenario.cluster.nodes - world.scenario.cluster.spares;
+            let genesis = 1..=u64::from(members_at_start);
+            let is_unchanged = world.last_epoch().0 == 0;
+            ensure!(!is_unchanged || !linearizable || voters.eq(genesis), "the members are {}", brief(&members));
+            if linearizable { context.check_fresh(revision_of(header)?) } else { Ok(()) }
+        });
+    }
+
+    /// The oracles of the protocol check the transfer. It may be refused for many reasons, which are free text.
+    fn call_move_leader(&mut self, client: u8, random: &mut Random) {
+        let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.scenario.cluster.nodes)) };
+        self.call(
+            client,
+            Method::unary("/etcdserverpb.Maintenance/MoveLeader"),
+            &[request],
+            |_, _, _: Result<(), _>| Ok(()),
+        );
+    }
+
+    fn call_status(&mut self, client: u8) {
+        self.call(client, Method::unary("/etcdserverpb.Maintenance/Status"), &[()], |world, _, reply| {
+            let status: StatusResponse = or_check_failure!(reply);
+            let reports_no_leader = status.errors.iter().any(|error| error.ends_with("no leader"));
+            let is_member = status.leader <= u64::from(world.scenario.cluster.nodes);
+            ensure!(is_member && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
+            Ok(())
+        });
+    }
+
+    fn call_alarm(&mut self, client: u8) {
+        let method = Method::unary("/etcdserverpb.Maintenance/Alarm");
+        self.call(client, method, &[AlarmRequest::default()], |_, _, reply| {
+            let AlarmResponse { header, .. } = or_check_failure!(reply);
+            revision_of(header).map(drop)
+        });
+    }
+
+    /// While the member has a leader, a backup has every write from before the call.
+    fn call_snapshot(&mut self, client: u8) {
+        let remaining = Cell::new(u64::MAX);
+        self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
+            let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
+            ensure!(remaining.replace(remaining_bytes) >= remaining_bytes, "the rest of a backup grows");
+            if world.had_leader(context) { context.check_fresh(revision_of(header)?) } else { Ok(()) }
+        });
+    }
+
+    fn call_hash_kv(&mut self, client: u8, revision: i64) {
+        let method = Method::unary("/etcdserverpb.Maintenance/HashKV");
+        self.call(client, method, &[HashKvRequest { revision }], move |world, _, reply| match reply {
+            Ok(HashKvResponse { hash, hash_revision, .. }) => {
+                ensure!(hash_revision == revision, "revision {hash_revision} is hashed instead of {revision}");
+                world.check_hash(revision, hash)
+            }
+            Err(failure) if failure.is("future revision") => Ok(()),
+            Err(failure) if failure.is("compacted") && revision < world.etcd.compacted => Ok(()),
+            Err(failure) => failure.check(),
+        });
+    }
+
+    /// All members have the same hash for a revision, at all times.
+    fn check_hash(&mut self, revision: i64, hash: u32) -> Verdict {
+        let first = *self.etcd.hashes.entry(revision).or_insert(hash);
+        ensure!(hash == first, "revision {revision} has the hashes {first} and {hash}");
+        Ok(())
+    }
+}

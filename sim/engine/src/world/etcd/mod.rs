@@ -1,0 +1,252 @@
+//! Clients that speak etcd's protocol, and the real gateway on each member.
+//!
+//! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. An etcd client is a part of a
+//! simulated client, so the two share pauses, crashes and links. Its operations of the workload are in the common
+//! history, with those of native clients. All other calls write only keys under `etcd/`.
+//!
+//! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once:
+//! its contents against a naive model of etcd at that revision, and its revision against the start of the call.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | [`gateways`] | the driver of a member's gateway |
+//! | [`connections`] | byte streams on the simulated links |
+//! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
+//! | [`model`] | the store at every revision, and the meaning of etcd's requests |
+//! | [`operations`] | operations of the workload as etcd calls |
+//! | [`kv`], [`watches`], [`leases`], [`maintenance`] | random calls to each service, and their checks |
+
+mod calls;
+mod connections;
+mod gateways;
+mod json;
+mod kv;
+mod leases;
+mod maintenance;
+mod model;
+mod operations;
+mod watches;
+
+pub(super) use gateways::is_gateway;
+
+use super::{
+    Phase, World,
+    event_queue::{Class, EventQueue, Handle},
+    scheduled::Scheduled,
+    trace_event::MessageId,
+};
+use crate::{choice::Stream, outcome::Counter, subject::Random};
+use iosdb_core::{NodeId, Span, Time};
+use std::collections::BTreeMap;
+
+/// The additional time that etcd clients get in the liveness phase. The gateway's timeouts do not depend on the
+/// scenario: a call can fail after 7 s because of a session or a leader from before the healing, and so can its retry
+/// after the last crash.
+const RECOVERY_TIME: Span = Span::secs(30);
+
+/// Whether this is one of the keys that only etcd calls outside the history write.
+pub(super) fn is_etcd_key(key: &[u8]) -> bool {
+    key.starts_with(b"etcd/")
+}
+
+/// The gateways, the etcd clients, and the simulator's knowledge about them.
+#[derive(Default)]
+pub(super) struct Etcd {
+    gateways: BTreeMap<NodeId, gateways::SimGateway>,
+    connections: Vec<connections::Connection>,
+    clients: Vec<calls::EtcdClient>,
+    revisions: model::Revisions,
+    /// The highest revision up to which a gateway has seen its member's history compacted.
+    compacted: i64,
+    /// When each gateway last saw its member without a leader.
+    leaderless_at: BTreeMap<NodeId, Time>,
+    leases: BTreeMap<i64, leases::Lease>,
+    /// The first hash that was reported for each revision.
+    hashes: BTreeMap<i64, u32>,
+}
+
+/// A scheduled event of a gateway, an etcd client, or a connection between them.
+#[derive(Clone, Copy, Debug)]
+pub enum EtcdStep {
+    /// The oldest bytes in flight in one direction of a connection arrive.
+    Segment {
+        connection: usize,
+        is_to_member: bool,
+        message_id: MessageId,
+    },
+    /// Both ends learn that a connection is broken.
+    Reset {
+        connection: usize,
+    },
+    GatewayTurn {
+        node: NodeId,
+    },
+    ClientTurn {
+        client: u8,
+    },
+    /// A client takes its `number`-th action of one kind.
+    Action {
+        client: u8,
+        activity: Activity,
+        number: u32,
+    },
+}
+
+/// The kinds of actions that a scenario counts separately.
+#[derive(Clone, Copy, Debug)]
+pub enum Activity {
+    Calls = 1,
+    Watches,
+    Leases,
+}
+
+impl EtcdStep {
+    pub fn fingerprint(self) -> u64 {
+        match self {
+            Self::Segment { connection, is_to_member, .. } => (connection as u64) << 3 | u64::from(is_to_member),
+            Self::Reset { connection } => (connection as u64) << 3 | 2,
+            Self::GatewayTurn { node } => u64::from(node.0) << 3 | 3,
+            Self::ClientTurn { client } => u64::from(client) << 3 | 4,
+            Self::Action { client, activity, .. } => u64::from(client) << 3 | (4 + activity as u64),
+        }
+    }
+}
+
+/// The next scheduled turn of a gateway or a client.
+#[derive(Default)]
+struct Timer(Option<(Handle, Time)>);
+
+impl Timer {
+    /// Schedules `step` for `at`, unless it is already scheduled for an earlier time.
+    fn set(&mut self, queue: &mut EventQueue<Scheduled>, at: Time, step: EtcdStep) {
+        if self.0.is_none_or(|(_, scheduled_at)| at < scheduled_at) {
+            self.cancel(queue);
+            self.0 = Some((queue.put(at, Class::Ready, Scheduled::Etcd(step)), at));
+        }
+    }
+
+    fn cancel(&mut self, queue: &mut EventQueue<Scheduled>) {
+        if let Some((handle, _)) = self.0.take() {
+            queue.cancel(handle);
+        }
+    }
+}
+
+impl World {
+    pub(super) fn create_etcd_clients(&mut self) {
+        let count = self.scenario.workload.etcd.clients.min(self.scenario.cluster.clients);
+        self.outcome.counters.add(Counter::EtcdRuns, u64::from(count > 0));
+        self.etcd.clients.resize_with(usize::from(count), Default::default);
+        for client in 0..count {
+            for activity in [Activity::Calls, Activity::Watches, Activity::Leases] {
+                self.schedule_etcd_action(client, activity, 1);
+            }
+        }
+    }
+
+    /// Ends all etcd clients, and silences the gateways. The calm stretch measures failovers of native clients.
+    pub(super) fn end_etcd_clients(&mut self) {
+        for mut client in std::mem::take(&mut self.etcd.clients) {
+            client.timer.cancel(&mut self.queue);
+        }
+    }
+
+    pub(super) fn process_etcd_step(&mut self, step: EtcdStep) {
+        match step {
+            EtcdStep::Segment { connection, is_to_member, message_id } => {
+                self.receive_segment(connection, is_to_member, message_id);
+            }
+            EtcdStep::Reset { connection } => self.reset_etcd_connection(connection),
+            EtcdStep::GatewayTurn { node } => self.turn_gateway(node),
+            EtcdStep::ClientTurn { client } => self.turn_etcd_client(client),
+            EtcdStep::Action { .. } if self.phase != Phase::Safety => {}
+            EtcdStep::Action { client, activity, number } => {
+                self.schedule_etcd_action(client, activity, number + 1);
+                if !self.clients[usize::from(client)].paused {
+                    self.take_etcd_action(client, activity, number);
+                }
+            }
+        }
+    }
+
+    fn take_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
+        let random = &mut Random::new(self.choose, client, (activity as u32) << 24 | number);
+        match activity {
+            Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
+            Activity::Calls => self.call_kv(client, random),
+            Activity::Watches => self.use_watch_stream(client, random),
+            Activity::Leases => self.use_lease(client, random),
+        }
+    }
+
+    /// Spreads the actions over the run. A third of them follow their predecessor at once, so that they overlap.
+    fn schedule_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
+        let workload = self.scenario.workload.etcd;
+        let total = match activity {
+            Activity::Calls => workload.calls,
+            Activity::Watches => workload.watch_requests,
+            Activity::Leases => workload.lease_calls,
+        };
+        let share = total.div_ceil(self.etcd.clients.len() as u32);
+        if number <= share {
+            let mean = self.scenario.run.0 / u64::from(share);
+            let rng_key = [u64::from(client), activity as u64, u64::from(number)];
+            let pause = self.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
+            self.schedule_after(Some(Span(pause)), Scheduled::Etcd(EtcdStep::Action { client, activity, number }));
+        }
+    }
+
+    pub(super) fn etcd_recovery_time(&self) -> Span {
+        if self.etcd.clients.is_empty() { Span::ZERO } else { RECOVERY_TIME }
+    }
+
+    /// Describes a watch that lacks events, or a call that still waits for a lock. A gateway depends on its member's
+    /// link to the leader, so nothing is required while the leader is not a stable member.
+    pub(super) fn unfinished_etcd_work(&self) -> Option<String> {
+        let unfinished = self.etcd.clients.iter().enumerate().find_map(|(id, client)| {
+            if client.watches.is_lagging(&self.etcd.revisions, self.executed_revision()) {
+                Some(format!("c{id} still waits for a response on its etcd watch stream"))
+            } else {
+                client.waiting_call().map(|path| format!("c{id} still waits in {path}"))
+            }
+        });
+        unfinished.filter(|_| !self.leader_may_be_cut_off())
+    }
+
+    /// The highest revision that any member has executed. An empty store is at revision 1.
+    fn executed_revision(&self) -> i64 {
+        self.model_check.model.state().revision.0.cast_signed()
+    }
+
+    fn etcd_client(&mut self, client: u8) -> &mut calls::EtcdClient {
+        &mut self.etcd.clients[usize::from(client)]
+    }
+}
+
+impl Random {
+    fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+}
+
+/// Returns an error with a formatted text unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($text:tt)*) => {{
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($text)*));
+        }
+    }};
+}
+use ensure;
+
+/// The reply of a call. After a failure, returns from the check, and accepts only failures that any call may have.
+macro_rules! or_check_failure {
+    ($reply:expr) => {
+        match $reply {
+            Ok(reply) => reply,
+            Err(failure) => return failure.check(),
+        }
+    };
+}
+use or_check_failure;

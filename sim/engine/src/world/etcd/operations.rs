@@ -1,0 +1,164 @@
+//! Operations of the workload as etcd calls. They use the same keys as native clients, and are in the same history.
+
+use super::{
+    calls::{Failure, Method, Timeout},
+    kv::equals,
+};
+use crate::{
+    outcome::Counter,
+    world::{
+        World,
+        client::{OperationRecord, Origin},
+        trace_event::TraceEvent,
+    },
+};
+use bytes::Bytes;
+use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
+use iosdb_core::{Revision, Span};
+use iosdb_gateway::messages::{
+    etcdserverpb::{
+        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request,
+        response_op::Response,
+    },
+    mvccpb::KeyValue,
+};
+
+/// The timeout of an operation of the liveness phase. It exceeds the gateway's own timeout.
+const FINAL_TIMEOUT: Span = Span::secs(8);
+
+/// The user agent of an operation names its position in the history. The gateway passes the user agent to the node, so
+/// the simulator learns the session and the sequence number of each write.
+pub(super) fn agent_of_position(position: usize) -> String {
+    format!("operation/{position}")
+}
+
+pub(super) fn position_of_agent(agent: &str) -> Option<usize> {
+    agent.strip_prefix("operation/")?.parse().ok()
+}
+
+fn branch(requests: impl IntoIterator<Item = Request>) -> Vec<RequestOp> {
+    requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
+}
+
+/// Returns `None` if etcd has no such request.
+fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
+    let get = |key: &Data| RangeRequest { key: key.0.clone(), serializable, ..Default::default() };
+    let put = |key: &Data, value: &Data| {
+        Request::RequestPut(PutRequest { key: key.0.clone(), value: value.0.clone(), ..Default::default() })
+    };
+    Some(match verb {
+        _ if verb.key().is_some_and(|key| key.0.is_empty()) => return None,
+        Verb::Get { key } => Request::RequestRange(get(key)),
+        Verb::Exists { key } => Request::RequestRange(RangeRequest { keys_only: true, ..get(key) }),
+        Verb::Count => {
+            Request::RequestRange(RangeRequest { range_end: "\0".into(), count_only: true, ..get(&"\0".into()) })
+        }
+        Verb::List { prefix, limit: limit @ 1.., from, keys_only } => {
+            let (last, start) = prefix.0.split_last()?;
+            let range_end = Bytes::from([start, &[last.checked_add(1)?]].concat());
+            let (limit, keys_only) = (i64::from(*limit), *keys_only);
+            Request::RequestRange(RangeRequest { range_end, limit, keys_only, ..get(prefix.max(from)) })
+        }
+        Verb::Put { key, value } => put(key, value),
+        Verb::Delete { key } => {
+            Request::RequestDeleteRange(DeleteRangeRequest { key: key.0.clone(), ..Default::default() })
+        }
+        Verb::Cas { key, expected, value } => {
+            let operand =
+                expected.as_ref().map_or(TargetUnion::CreateRevision(0), |it| TargetUnion::Value(it.0.clone()));
+            Request::RequestTxn(TxnRequest {
+                compare: vec![equals(key.0.clone(), operand)],
+                success: branch([put(key, value)]),
+                failure: branch([Request::RequestRange(get(key))]),
+            })
+        }
+        _ => return None,
+    })
+}
+
+/// Returns `None` if the response has the wrong type.
+fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> {
+    let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
+    let metadata = |entry: &KeyValue| {
+        let version = entry.version.cast_unsigned();
+        Some(Metadata { created: count(entry.create_revision), modified: count(entry.mod_revision), version })
+    };
+    let modified = |entries: &[KeyValue]| entries.first().map(|entry| count(entry.mod_revision));
+    Some(match (verb, response) {
+        (Verb::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(Answer::Missing, |entry| {
+            Answer::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
+        }),
+        (Verb::Exists { .. }, Response::ResponseRange(range)) => {
+            Answer::Exists { there: range.count > 0, modified: modified(&range.kvs) }
+        }
+        (Verb::Count, Response::ResponseRange(range)) => Answer::Count(range.count.cast_unsigned()),
+        (Verb::List { .. }, Response::ResponseRange(range)) => {
+            let pair = |entry: &KeyValue| (Data(entry.key.clone()), Data(entry.value.clone()), metadata(entry));
+            Answer::List { pairs: range.kvs.iter().map(pair).collect(), more: range.more }
+        }
+        (Verb::Put { .. }, Response::ResponsePut(_)) => Answer::Written { modified: Some(revision) },
+        (Verb::Delete { .. }, Response::ResponseDeleteRange(delete)) => Answer::Deleted { found: delete.deleted > 0 },
+        (Verb::Cas { .. }, Response::ResponseTxn(reply)) => match reply.responses.first()?.response.as_ref()? {
+            Response::ResponseRange(range) => Answer::NotSwapped { modified: modified(&range.kvs) },
+            _ => Answer::Swapped { modified: Some(revision) },
+        },
+        _ => return None,
+    })
+}
+
+fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
+    let revision = change_count(Revision(revision.cast_unsigned()));
+    let responses = match response {
+        Response::ResponseTxn(reply) if verbs.len() > 1 => {
+            reply.responses.iter().filter_map(|operation| operation.response.as_ref()).collect()
+        }
+        _ => vec![response],
+    };
+    let answer = |(verb, response)| {
+        answer_of(verb, revision, response).unwrap_or_else(|| Answer::Error("a response of the wrong type".into()))
+    };
+    Outcome::Done { revision: Some(revision), answers: verbs.iter().zip(responses).map(answer).collect() }
+}
+
+impl World {
+    /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
+    /// send it. In the liveness phase, only a native client is sure to reach a leader that is not a stable member.
+    pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
+        let OperationRecord { client, origin, .. } = self.records[position];
+        let timeout = match origin {
+            _ if usize::from(client) >= self.etcd.clients.len() => return false,
+            Origin::Plan | Origin::Workload => Timeout::Usual,
+            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(FINAL_TIMEOUT),
+            _ => return false,
+        };
+        let operation = &self.history.operations()[position];
+        let requests: Option<Vec<_>> = operation.request.iter().map(|verb| request_of(verb, operation.stale)).collect();
+        let request = match requests {
+            None => return false,
+            Some(mut requests) if requests.len() == 1 => requests.remove(0),
+            Some(requests) => Request::RequestTxn(TxnRequest { success: branch(requests), ..Default::default() }),
+        };
+        let method = |path| Method { timeout, position: Some(position), ..Method::unary(path) };
+        self.call_kv_method(client, request, method, move |world, reply| world.end_etcd_operation(position, reply));
+        true
+    }
+
+    fn end_etcd_operation(&mut self, position: usize, reply: Result<(i64, Response), Failure>) {
+        let OperationRecord { client, number, origin, .. } = self.records[position];
+        self.clients[usize::from(client)].pending.retain(|other| *other != position);
+        let (counter, outcome, why) = match reply {
+            Ok((revision, response)) => {
+                let outcome = outcome_of(&self.history.operations()[position].request, revision, &response);
+                (Counter::Answered, self.change_log.without_other_workloads(outcome), None)
+            }
+            Err(Failure::Refused(why) | Failure::Error(why)) => (Counter::NotDone, Outcome::NotDone, Some(why)),
+            Err(Failure::Unknown(why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
+        };
+        self.outcome.counters.count(counter);
+        if self.listener.is_some() {
+            self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
+        }
+        self.history.end(self.now().0, position, outcome);
+        self.after_operation(client, number, origin, counter == Counter::Answered);
+    }
+}
