@@ -2,8 +2,8 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
-//! entry with the leader's time of day. Revisions, lease ids and session ids continue from a number that
-//! [`first_number`] derives from that time.
+//! entry with the leader's time of day. From that time, [`first_number`] derives the number at which new revisions,
+//! lease ids and session ids begin.
 //!
 //! # Why it is safe
 //! - *One backup.* Members refuse each other unless all were restored from the same backup: see

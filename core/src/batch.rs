@@ -13,10 +13,11 @@
 //!          03  session u64+u32                                           close a session
 //! ```
 //! Commands before the first caller record have the anonymous [caller](crate::caller). Requests of one connection
-//! arrive together, so most of them need no caller record.
+//! arrive together, so they mostly share one caller record.
 //!
-//! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change and a
-//! start have no commands and no log time. A start occurs only in the log of a [restored](crate::backup) cluster.
+//! All integers are little-endian. A client batch without commands is a *tick*: it only advances log time. A *change*
+//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::backup) cluster. Neither has
+//! commands or a log time.
 
 use crate::{
     caller::{Caller, CallerRef},
@@ -31,8 +32,8 @@ use core::{fmt, ops::Range};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The content of one log entry, checked and immutable. It is only a pointer, because a batch is shared by the log, the
-/// journal, and messages to every peer.
+/// The content of one log entry, validated and immutable. It is reference-counted, because the log, the journal and the
+/// messages to peers all share it.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
 pub struct Batch(Arc<Content>);
@@ -114,12 +115,12 @@ pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
 const CALLER_OVERHEAD: usize = 2;
 
-/// A payload of at least this many bytes is *large*: on a timeout, the sender first asks whether the payload has
-/// arrived. For a smaller payload, that query would cost as much as a retransmission.
+/// A payload of at least this many bytes is *large*: after a timeout, the sender asks whether it has arrived before
+/// sending it again. For a smaller payload, asking would cost as much as resending.
 pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 
 impl Command {
-    /// Encoded size in bytes, if the previous command has a different caller.
+    /// Encoded size in bytes, including the caller record that is needed if the previous command has another caller.
     #[inline]
     pub fn size_with_caller(&self, caller: CallerRef<'_>) -> usize {
         self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }

@@ -1,9 +1,9 @@
 //! The caller of a request: user, network address and program.
 //!
-//! The member that holds the connection sets user and address, so a client cannot forge them. The client reports the
-//! program name itself, and nothing verifies it. A [`Caller`] is created once per connection, and shared by its
-//! requests. It has the same encoding as in a [batch](crate::batch), so a member that applies a write borrows the
-//! batch's bytes as a [`CallerRef`]:
+//! The member that holds the connection fills in the user and the address, so a client cannot forge them. The client
+//! reports the program name itself, and nothing verifies it. A [`Caller`] is created once per connection, and shared by
+//! its requests. It has the same encoding in memory as in a [batch](crate::batch), so applying a write can borrow a
+//! [`CallerRef`] from the batch's bytes. The encoding is:
 //!
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program

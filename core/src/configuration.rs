@@ -37,7 +37,7 @@ pub struct ConfigurationDraft {
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
     pub session_ttl: Span,
-    /// The store compacts its oldest changes when its history takes more bytes than this. Old revisions can be read and
+    /// The store compacts its oldest changes when its history exceeds this many bytes. Old revisions can be read and
     /// watched until they are compacted.
     pub history_bytes: u64,
     /// The name of the replicated service. Members with different services would diverge. `ios` always runs the store.
@@ -67,8 +67,8 @@ impl Lease {
     }
 
     /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. The lease
-    /// lasts at least that long at the granting member, even if the leader's clock is slow and the member's clock fast
-    /// by the configured error.
+    /// lasts at least that long at the granting member, even in the worst case of the configured error: the leader's
+    /// clock is slow and the member's is fast.
     pub fn safe_duration(&self) -> Span {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
         let safe_duration = u128::from(self.duration.0) * (million - error) / (million + error);
@@ -392,7 +392,7 @@ mod tests {
             assert_eq!(lease.to_string(), text);
             let error = i128::from(lease.clock_error_ppm);
             let million = 1_000_000;
-            // The real time after which a clock with this error shows `span`.
+            // The real time that passes while a clock with this rate error advances by `span`.
             let real_time = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
                 assert!(

@@ -9,8 +9,8 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if the
-/// change that introduces it lies within the prefix.
+/// The configurations that a prefix of the log determines. One governs the prefix's last index. The next configuration
+/// is known too if the prefix contains the change that introduces it.
 ///
 /// Epoch e is ended by the first change to epoch e + 1 among the committed entries of e. If that change is at index i,
 /// and the window is W, then e governs everything up to i + W - 1. Other changes have no effect.
@@ -128,7 +128,7 @@ impl ConfigurationHistory {
         self.next.as_ref().unwrap_or(&self.current).level
     }
 
-    /// The history of a new cluster whose first configuration is the latest one in `parts`.
+    /// The history of a new cluster. It starts with the latest configuration in `parts`.
     pub fn from_latest_part(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let (_, Change { draft, .. }) = parts.into_iter().last()?;
         Configuration::new(draft).ok().map(Self::new)

@@ -99,7 +99,7 @@ impl NodeSet {
         self.0 == 0
     }
 
-    /// The number of members below `node`: its position in the set, if it is a member.
+    /// The number of members with a lower id than `node`. If `node` is in the set, this is its position.
     pub fn rank(self, node: NodeId) -> usize {
         (self.0 & ((1 << node.0) - 1)).count_ones() as usize
     }
@@ -161,7 +161,7 @@ impl View {
     const ROUND_BITS: u32 = 44;
     /// The highest epoch that a view can encode.
     pub const EPOCH_MAX: Epoch = Epoch((1 << (u64::BITS - Self::ROUND_BITS)) - 1);
-    /// The highest round within an epoch that is accepted from a peer. No cluster reaches it, so a message with a
+    /// A peer's round, counted within its epoch, must not exceed this. No cluster reaches it, so a message with a
     /// higher one is damaged or forged.
     pub const ROUND_MAX: u64 = 1 << 42;
 

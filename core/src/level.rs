@@ -14,10 +14,10 @@
 //! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So it never gets past
 //!   that entry, and votes only in earlier epochs. Members that have the entry refuse the older program's links.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
-//!   before such a record, or a snapshot that contains the entry, reaches the disk. Older programs refuse a marked
+//!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
 //!   directory ([`Journal::mark`](crate::journal::Journal::mark)).
 //!
-//! Formats are stable. `core/tests/levels/` has a data directory of each level, which every later program must open.
+//! Formats are stable. `core/tests/levels/` has a data directory of each level. All later versions must open them.
 
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;

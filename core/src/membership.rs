@@ -48,7 +48,7 @@ pub struct Roster {
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
-    /// The disks that are connected to the node and wait to be promoted, keyed by the id with which they joined.
+    /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
     pub learners: BTreeMap<NodeId, RosterDisk>,
     /// The cluster's bootstrap information; `genesis` is its first configuration. A new disk needs both to join.
     pub bootstrapped: Option<BootstrapInfo>,
@@ -121,7 +121,7 @@ pub enum EditError {
     NotJoined(NodeId),
     /// Both members would have this address.
     SameAddress(NodeId, NodeId, String),
-    /// The quorum system refers to individual members, and the edit changes the members but not the quorum system.
+    /// The edit changes the members but keeps a quorum system that is specific to the current members.
     NeedsNewQuorumSystem(QuorumSpec),
     Invalid(ConfigurationError),
 }
@@ -159,8 +159,8 @@ impl core::error::Error for EditError {}
 pub enum ChangeProgress {
     /// The change might still take effect.
     Pending,
-    /// The change is in force. If it lists the voting disks, the first entry of its epoch is committed too, so that the
-    /// disks of removed members may be destroyed.
+    /// The change is in force. For a change that lists the voting disks, this also means that the first entry of its
+    /// epoch is committed. The disks of removed members may then be destroyed.
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,

@@ -56,17 +56,16 @@ pub struct Options {
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.
     pub slow_request: Span,
-    /// Maximum number of reads that are waiting for confirmation, or for the log to be applied. Leader reads and quorum
-    /// reads are counted separately. The same limit applies to reads that are ready to be answered, with both kinds
-    /// counted together.
+    /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
+    /// are ready to be answered. A read waits for confirmation, or for the log to be applied.
     pub reads_max: usize,
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
-    /// of that snapshot. So the data that a restart reads, and the size of the log in memory and on disk, are
-    /// proportional to the size of the state, and snapshots never write more bytes than the log itself. A snapshot also
-    /// follows a compaction that discards at least this many bytes of history, if that is also at least half the size
-    /// of the remaining state. Zero turns both rules off.
+    /// of that snapshot. This keeps the log (in memory and on disk) and the work of a restart proportional to the size
+    /// of the state. It also means that snapshots never write more bytes than the log does. As a second rule, a
+    /// snapshot is taken after a compaction has discarded this many bytes of history, and at least half as many as
+    /// remain in the state. Zero turns both rules off.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
     /// the limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all

@@ -25,7 +25,7 @@ use alloc::{
 };
 use bytes::Bytes;
 
-/// Exceeding this number of steps without the clock advancing counts as an endless loop.
+/// If the clock does not advance within this many steps, the cluster is assumed to be in an endless loop.
 const STEPS_MAX: usize = 20_000;
 
 /// Nodes with the service `S` on disks of type `D`. The observer `O` sees their outputs.
@@ -39,7 +39,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub members: Vec<RamMember<S, D>>,
     /// Messages in transit, in the order of sending.
     pub network: VecDeque<Envelope>,
-    /// Directions (from, to) in which messages are lost.
+    /// The links that drop all messages, as directed pairs (from, to).
     pub cuts: BTreeSet<(NodeId, NodeId)>,
     /// Whether `Hello` waits in the network like other messages. If not, it is delivered immediately.
     pub queues_hellos: bool,

@@ -238,15 +238,15 @@ impl<S: Service> Recovery<S> {
         self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();
     }
 
-    /// Whether nothing acknowledged is missing: everything that the disks hold is executed, and no other disks can have
-    /// chosen anything after that.
+    /// Whether nothing acknowledged is missing: everything that the disks hold is executed, and the missing disks
+    /// cannot have chosen any later entry.
     pub fn is_complete(&self) -> bool {
         let Some((machine, _)) = &self.state else { return false };
         let has_no_later_entries = self.quorums().is_some_and(|quorums| rules_out_later_entries(quorums, &self.voters));
         machine.applied().next() >= self.end && self.declared_lost.is_empty() && has_no_later_entries
     }
 
-    /// The members whose disk votes at the next index but has been neither added nor declared lost.
+    /// The voters at the next index whose disks have been neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
         let here: NodeSet = self.voters.keys().copied().collect();
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
@@ -282,7 +282,7 @@ impl<S: Service> Recovery<S> {
     }
 }
 
-/// Whether any disk holds a batch after `index` whose view is higher than that of every batch at `index`. The leader of
+/// Whether some later index has a batch from a higher view than any batch at `index`, across all disks. The leader of
 /// that view might have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);

@@ -1,4 +1,4 @@
-//! Finds the known word that a misspelt one probably means, for errors that end in "did you mean ...?".
+//! Suggests a correction for a misspelt word, for errors that end in "did you mean ...?".
 //!
 //! This module is in `iosdb-core` because the simulator's scenario files and the configuration files of `ios` both need
 //! it, and this crate is their only common dependency.

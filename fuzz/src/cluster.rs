@@ -27,8 +27,8 @@ pub fn formatted(members: u8, seal: Seal) -> Cluster {
     Cluster::formatted(configuration, options, Store::default(), SentMessages::default())
 }
 
-/// Advances the time to the next deadline of a node, which then performs all due work. The messages that it sends are
-/// not delivered.
+/// Advances the time to the node's next deadline, and lets the node perform all due work. Its messages are not
+/// delivered.
 pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
         cluster.finish_turn(id);

@@ -134,7 +134,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
                 cluster.settle();
             }
             cluster.cuts.clear();
-            // Messages sent while the follower was partitioned would fill the sample.
+            // Drops the messages sent while the follower was partitioned, which would fill the sample.
             cluster.observer.0.clear();
             cluster.run_for(cluster.options.heartbeat.times(10));
         })
@@ -258,7 +258,7 @@ mod tests {
         }
     }
 
-    /// A copy of the frame in which the number at `offset` of its header is replaced.
+    /// A copy of the frame with `number` written at `offset` in its header.
     fn with_number(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
         let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
         let (header, payload) = frame[HEAD_LEN..].split_at(header_len);

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, ops::Range};
 const FILE_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of files in an input, to bound the cost of processing it.
 const FILES_MAX: usize = 8;
-/// The number of consecutive zeros that makes the encoder start a new run of bytes.
+/// The encoder starts a new run of bytes after this many consecutive zeros.
 const ZERO_GAP_MIN: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -18,7 +18,7 @@ use std::fmt::Debug;
 /// Checks bytes received from a peer.
 pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
-    // The frames are read as control messages, and as the content of a piece of bulk data.
+    // The input is read in two ways: as control messages, and wrapped in a piece of bulk data.
     let frames = with_checksums::<PeerMessage>(bytes);
     let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_ack: true, has_backlog: false };
     for stream in [bytes, &[&piece.head()[..], &frames, &frames].concat()] {
@@ -41,7 +41,7 @@ fn read_link<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<Result<Receiv
     events
 }
 
-/// Checks bytes received from a client, and bytes that a client receives.
+/// Checks the bytes both as requests from a client and as responses to a client.
 pub fn client_frame(bytes: &[u8]) {
     check::<ClientRequest>(bytes);
     check::<ClientResponse>(bytes);

@@ -93,7 +93,7 @@ fn check_recovered(recovered: &Recovered) {
     }
 }
 
-/// Appends accept records at unused indexes. There are more of them than one segment can hold.
+/// Appends more accept records than one segment can hold, at unused indexes.
 fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovered) -> Vec<(Index, Batch)> {
     let is_free = |index: &Index| recovered.entries.iter().all(|entry| entry.index != *index);
     let free: Vec<Index> = (recovered.base.0 + 1..).map(Index).filter(is_free).take(20).collect();

@@ -181,7 +181,7 @@ fn healthy_cluster_allocates_per_batch() {
         let allocations = measure(|| replicas.run(BATCHES as u64, batch)).allocations;
         assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {batch}");
         let allocations = measure(|| nodes.run(BATCHES as u64, batch)).allocations;
-        // Each member keeps the value that a put replaces.
+        // The limit allows for each member keeping the old value of every put.
         let limit = (12 + 7 * batch) * BATCHES;
         assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {batch} puts, limit {limit}");
     }

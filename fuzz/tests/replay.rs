@@ -85,8 +85,8 @@ fn snapshot_stream() {
     replay("snapshot_stream");
 }
 
-/// The samples of some targets depend on the behaviour of nodes, so a committed sample can differ from the currently
-/// generated one.
+/// Compares only file names: some samples depend on the behaviour of nodes, so a committed sample can differ from the
+/// currently generated one.
 #[test]
 fn every_sample_has_a_committed_file() {
     for target in TARGETS {

@@ -5,14 +5,14 @@
 //! identity                  the identity slots
 //! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; the identity has its hash
-//! FORGETFUL                 its node kept no journal, so the directory must not be used again
-//! JOINING                   the disk has joined a running cluster, and has not voted yet
+//! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
+//! JOINING                   marker: the disk has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
-//! A directory is *blank* (it holds no data), *formatted* (it has an `identity`), or *foreign*. Only a blank
-//! directory can be formatted ([`formatting`]), and only a formatted one can be opened. All other cases are refused
-//! with advice on what to do. The journal defines the content of the files.
+//! A directory is *blank* (it holds no data), *formatted* (it has an `identity`), or *foreign* (it holds other
+//! files). Only a blank directory can be formatted ([`formatting`]), and only a formatted one can be opened. All other
+//! cases are refused with advice on what to do. The journal defines the content of the files.
 //!
 //! Directories and files are created with permissions for their owner only. If other users can read an existing
 //! directory, the member uses it but logs a warning. Root must not leave root-owned files in another user's
@@ -66,7 +66,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Directory {
     path: PathBuf,
     folder: Folder,
-    /// The locked file. `None` if the directory is only read and has no lock file.
+    /// The locked file. `None` if the directory was opened read-only and has no lock file.
     _lock: Option<File>,
 }
 
@@ -105,7 +105,7 @@ pub enum DirectoryError {
     },
 }
 
-/// Advice for a directory without data. A cluster refuses an existing member that has formatted a new directory.
+/// Advice for a directory without data. A cluster refuses a member that returns with a newly formatted directory.
 const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: its \
     cluster refuses it with an empty directory. Only a member of a new cluster starts with --init";
 
@@ -189,7 +189,7 @@ impl Directory {
         })
     }
 
-    /// Checks the permissions of all files at once. The journal would treat a file without read permission as damaged.
+    /// Checks the permissions of all files up front, because the journal would treat an unreadable file as damaged.
     /// Other errors are left to the journal: a member can start on a read-only file system, for example.
     fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
         let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
@@ -213,7 +213,7 @@ impl Directory {
         check_formatted(path)?;
         let lock = match File::open(path.join(LOCK)) {
             Ok(lock) => Some(lock),
-            // Every process that writes here creates a lock file first.
+            // Without a lock file there is no writer, because every writer creates that file first.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(unusable(&path.join(LOCK), "open")(error)),
         };
@@ -259,8 +259,8 @@ impl Directory {
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }
 
-    /// Whether the directory records a genesis configuration that is unreadable, or does not match the hash in its
-    /// identity. Directories from older versions have no such record.
+    /// Whether the `genesis` file is unreadable, or does not match the hash in the identity. A missing file is not
+    /// damage, because directories from older versions have none.
     pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
         let is_intact = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
         !is_intact && self.path.join(GENESIS).exists()
@@ -270,8 +270,8 @@ impl Directory {
         Configuration::decode(&retry_on_shortage(|| fs::read(self.path.join(GENESIS))).ok()?)
     }
 
-    /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. Refuses the directory unless
-    /// it is blank, or was formatted for the same `node` and cluster (`genesis` hash) and never used.
+    /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
+    /// blank, or else never used and formatted for the same `node` and cluster (`genesis` hash).
     pub fn create(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
@@ -349,8 +349,7 @@ impl Directory {
         });
         let lock = lock.map_err(unusable(&lock_path, "open"))?;
         lock_file(path, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
-        // The pid is purely informational. If it cannot be written, the file stays empty, so it never
-        // holds a stale pid.
+        // The pid is purely informational. The file is emptied first, so that a failed write leaves no stale pid.
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
             tracing::debug!(path = %lock_path.display(), "cannot write the pid to the lock file");
         }
@@ -454,8 +453,8 @@ enum Contents {
     Missing,
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
-    /// A formatted directory in which no node has started. The directory has no segment, and a node sends no message
-    /// before it has created a segment.
+    /// A formatted directory without a segment. No node has sent a message from it, because a node creates a segment
+    /// first.
     Unused(Identity),
     /// The directory of a node, or what is left of it.
     Used,

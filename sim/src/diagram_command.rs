@@ -56,7 +56,7 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
         }
         file => {
             let (name, scenario) = args.seed.load(args.file.as_deref())?;
-            // The page shows scenario text that reproduces this run.
+            // The text on the page must reproduce this run, so the file's own text is used only without `--seed`.
             let text = file.filter(|_| args.seed.seed.is_none()).map_or_else(|| scenario.to_string(), |(_, text)| text);
             let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
             (name, diagram)

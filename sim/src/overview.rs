@@ -57,8 +57,8 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// The summary of a run. `arguments`, such as `--seed 42`, select this run in subcommands. `own_arguments` select it in
-/// plain `sim`, without a subcommand.
+/// The summary of a run. It ends with suggested commands, which select this run by `arguments` (such as `--seed 42`)
+/// after a subcommand, and by `own_arguments` after plain `sim`.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
     let list = |items: &[CounterGroup], none: &str| {
         let phrases = items.iter().filter_map(|(counters, singular, plural)| {

@@ -19,7 +19,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
     write_header(&mut text, name, scenario).expect("writing to a string cannot fail");
     for (position, line) in scenario.plan.iter().enumerate() {
-        // The plan holds only explicit lines, not the generated workload, so every line without effect is reported.
+        // Every line is listed, even one without effect: the plan holds only explicit lines, no generated workload.
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }

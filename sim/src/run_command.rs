@@ -35,7 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of failures printed on standard error. The report contains all of them.
 const PRINTED_FAILURES_MAX: usize = 20;
-/// Number of seeds in a chunk, which is one line of a `--resume` file: about five seconds on one processor core.
+/// Number of seeds in a chunk. A chunk takes about five seconds on one core, and gets one line in a `--resume` file.
 const CHUNK_SEEDS: u64 = 1000;
 
 #[derive(Args)]
@@ -161,7 +161,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // Measured only after the last chunk, so that a time limit is spent on running seeds.
+    // The share of time spent in checks is measured only after the last seed, so that it uses none of the time limit.
     if complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);

@@ -106,8 +106,8 @@ fn a_study_prints_and_writes_its_figures() {
 #[test]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
-    // Enough commits that random variation in an interval (a tenth of the run) stays below the permitted growth. The
-    // 99th percentile then depends on 30 requests.
+    // The run has enough commits to keep random variation below the permitted growth: in each interval (a tenth of the
+    // run), 30 requests lie above the 99th percentile.
     let short_run = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
     let text = check(folder.path(), &short_run, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {

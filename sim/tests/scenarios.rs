@@ -1,9 +1,9 @@
 //! Replays every committed scenario. Each must describe its story in a comment and end with the expected outcome. Every
 //! line of its plan must have an effect.
 //!
-//! A story depends on protocol events, which survive most code changes, but the first leader depends on the seed. If a
-//! line has lost its effect because a different node now leads, look for a seed with which the run matches the story
-//! again. If there is none, find out why.
+//! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which
+//! node leads first. If a line has lost its effect because a different node now leads, look for a seed with which the
+//! run matches the story again. If there is none, find out why.
 
 use iosdb_sim::{
     Scenario, Trail,

@@ -49,7 +49,7 @@ impl BenchReplica {
         act(replica, &mut Turn { now, rng, journal, out })
     }
 
-    /// Drives the replica as a node does, without a service.
+    /// Drives the replica as a node would, but only counts committed batches as applied, without executing them.
     fn settle(&mut self, now: Time) {
         self.turn(now, Replica::release);
         while self.applied < self.replica.log().commit_index() {
@@ -200,7 +200,7 @@ impl NodeCluster {
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
-        // Without a disk, only the leader has work at the end of a turn.
+        // `run` ends the leader's turns with `Input::Wake`. Without a disk, followers have no end-of-turn work.
         cluster.defers_end_of_turn = true;
         Self { cluster, session }
     }

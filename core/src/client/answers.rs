@@ -30,8 +30,8 @@ const RETRY_AFTER_MAX: Span = Span::secs(5);
 /// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
 const NO_LEADER_DOUBLINGS: u32 = 3;
 
-/// After this many further refusals (about 400 ms by default), the backoff resumes doubling. Otherwise many clients
-/// would keep loading a cluster that might be without a leader for hours.
+/// The backoff then stays constant for this many refusals (about 400 ms by default), and resumes doubling afterwards.
+/// Otherwise clients would keep flooding a cluster that might have no leader for hours.
 const NO_LEADER_PLATEAU_REFUSALS: u32 = 12;
 
 impl Client {
@@ -106,7 +106,7 @@ impl Client {
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
-            // The answer to an election suggestion only shows that the node is alive.
+            // The client has suggested that the node start an election. The answer only shows that the node is alive.
             ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
@@ -137,7 +137,8 @@ impl Client {
         }
     }
 
-    /// Handles the answer to an inquiry. A late answer only shows that the node is alive.
+    /// Handles the answer to an inquiry, which asks whether a request is still pending at the node. A late answer only
+    /// shows that the node is alive.
     fn handle_progress(
         &mut self,
         turn: &Turn,
@@ -158,8 +159,8 @@ impl Client {
         self.session.iter_mut().filter(|_| is_pending).for_each(Session::mark_throttled);
     }
 
-    /// Handles a member's answer to `Members`. Unless the member belongs to the client's cluster, it gets no further
-    /// requests, and the addresses that it reports are ignored.
+    /// Handles a member's answer to `Members`. If the member is not known to belong to the client's cluster, the client
+    /// disconnects and ignores the reported addresses.
     fn handle_members(
         &mut self,
         turn: &mut Turn,
@@ -247,8 +248,8 @@ impl Client {
         self.links.record_success(endpoint, latency);
     }
 
-    /// Records that a write or session request was answered, so the cluster has seen the session at some time after the
-    /// first attempt was sent.
+    /// Records that the session was active. An answer to a write or a session request proves that the cluster saw the
+    /// session after the first attempt was sent.
     fn record_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
         if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent_at, operation.is_read()) {
@@ -330,8 +331,8 @@ impl Client {
         }
     }
 
-    /// Ends an operation without a retry: the request is invalid on every node, or this node does not serve that kind
-    /// of read, or the store is full. The application must be told.
+    /// Ends an operation without a retry, because the application must learn of the refusal: the request is invalid on
+    /// every node, this node does not serve that kind of read, or the store is full.
     fn reject(&mut self, turn: &mut Turn, tag: Tag, refusal: Refusal) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(refusal) },
@@ -354,8 +355,8 @@ impl Client {
             _ => (operation.failed_attempts(), None),
         };
         let retry_after = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
-        // A node that derived its retry delay from measuring its queue is making progress, and another node would only
-        // redirect back to it.
+        // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
+        // stays with it, because another node would only redirect the client back.
         let is_measured = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
         let keeps_endpoint =
             retry_after.is_some() && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH) || is_measured;
@@ -365,8 +366,8 @@ impl Client {
         }
         let is_redirect = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
-        // Of consecutive redirects, only every second one is followed without backoff, because two nodes might each
-        // report the other as the leader.
+        // Two nodes might each report the other as the leader, so the client backs off at every second redirect in a
+        // row.
         operation.was_redirected = is_redirect && !operation.was_redirected;
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
@@ -432,8 +433,8 @@ impl Client {
     }
 
     /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new one
-    /// starts. So an answer always belongs to a known attempt, and gives a lower bound on when the cluster last saw the
-    /// session.
+    /// starts. So each answer matches exactly one attempt, whose send time is a lower bound on when the cluster last
+    /// saw the session.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);
@@ -447,8 +448,8 @@ impl Client {
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
     }
 
-    /// Stops using the session. Operations that may have been executed in it end as unknown, and the others continue in
-    /// the next session.
+    /// Stops using the session. If an operation may have been executed in it, its outcome is unknown. The other
+    /// operations continue in the next session.
     pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
         turn.note(ClientNote::GaveUpSession { session: session.id(), expired });
@@ -528,8 +529,8 @@ impl Client {
         }
     }
 
-    /// Closes connections that use the leader's address but lead to another member. A watch could keep such a
-    /// connection open forever.
+    /// Closes connections that were made to the leader's address but reached another member. Otherwise a watch could
+    /// keep such a connection open forever.
     pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.take_misleading() {
             turn.out.push(ClientOutput::Disconnect { endpoint });

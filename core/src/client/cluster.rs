@@ -1,4 +1,4 @@
-//! Identifies the client's cluster, once, from the answers at the *given* endpoints: those that the user supplied.
+//! Identifies the client's cluster from the answers at the *given* endpoints: those that the user supplied.
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
 //! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is
@@ -65,7 +65,7 @@ enum Response {
     Member {
         node: NodeId,
         cluster: ClusterInfo,
-        /// The positions of the given endpoints that this member's cluster lists as member addresses.
+        /// Which given endpoints, by position, this member's cluster lists as member addresses.
         listed_positions: BTreeSet<usize>,
     },
 }
@@ -82,7 +82,7 @@ struct Evidence {
 }
 
 impl Evidence {
-    /// Whether enough members answer to commit a write, and at least two.
+    /// Whether at least two members answer, and they are enough to commit a write.
     fn has_quorum(&self) -> bool {
         self.responders.len() >= usize::from(self.cluster.quorum).max(2)
     }

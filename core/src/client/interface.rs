@@ -271,7 +271,7 @@ pub enum ClientNote {
 /// The reason why an input was ignored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum IgnoredAnswer {
-    /// The input concerns a connection that is not up, or is up already.
+    /// The input does not fit the connection's state: the connection is not up, or is reported as up twice.
     NotConnected,
     /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
     Unasked,
@@ -330,7 +330,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// Maximum number of requests above a session's last acknowledged request that the cluster accepts.
+/// The cluster accepts at most this many requests beyond a session's last acknowledged one.
 pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {

@@ -16,7 +16,7 @@ const LEARNED_ENDPOINTS_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
 const REDIRECTS_MAX: u32 = 2;
-/// The client visits the endpoint of an apparently removed member only once in this many laps of the ring.
+/// If a member seems to have been removed, its endpoint is visited only once in this many laps of the ring.
 const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
@@ -73,7 +73,7 @@ struct Link {
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// The send time of the first request after the last answer. It is kept even if no operation still waits, so that
+    /// When the first request since the last answer was sent. It is kept even if no operation still waits, so that
     /// a dead endpoint is detected even when all deadlines are shorter than the timeout.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
@@ -185,7 +185,7 @@ impl Links {
         [current, self.links.iter().filter_map(Link::response_deadline).min()].into_iter().flatten().min()
     }
 
-    /// A connection without an answer for longer than its timeout.
+    /// Finds a connection that has waited for an answer for longer than its timeout.
     pub fn find_silent(&self, now: Time) -> Option<EndpointId> {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
@@ -375,7 +375,7 @@ impl Links {
         self.redirects = 0;
     }
 
-    /// Whether a learned endpoint is not needed, because its member is gone, or a given endpoint leads to the same
+    /// Whether the ring can skip a learned endpoint: its member is gone, or a given endpoint leads to the same
     /// member.
     fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];

@@ -166,7 +166,7 @@ impl Turn<'_> {
 }
 
 impl Client {
-    /// A client of the cluster with members at these addresses. One address is enough, the client learns the others. It
+    /// Creates a client for the cluster at these addresses. One address is enough: the client learns the others. It
     /// never parses an address. `seed` randomizes retry delays and the choice of the first endpoint.
     ///
     /// # Panics

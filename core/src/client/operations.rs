@@ -173,7 +173,7 @@ impl Operation {
         }
     }
 
-    /// Number of attempts that failed for a reason other than the node not being the leader.
+    /// Number of failed attempts, not counting refusals by a node that is not the leader.
     pub fn failed_attempts(&self) -> u32 {
         self.attempts - self.not_leader_refusals
     }
@@ -186,7 +186,7 @@ impl Operation {
     }
 }
 
-/// Number of free slots that the table may have, in addition to one for each outstanding operation.
+/// The table's free slots may outnumber the outstanding operations by at most this many.
 const FREE_SLOTS_MAX: usize = 64;
 
 /// All outstanding operations by tag, which is the order of submission.

@@ -1,4 +1,4 @@
-//! The client's output: session requests, connections, and requests that are ready.
+//! The client's sending side: starts session requests, opens connections, and sends the requests that are ready.
 
 use super::{
     Client, ClientNote, ClientOutput, CloseStage, Turn,
@@ -47,7 +47,7 @@ impl Client {
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // Keep waiting for a registration that was sent, even if no write needs it now, because the next write
+            // Keep waiting for a registration that was sent. Even if no write needs the session now, the next one
             // will.
             let is_in_flight =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);

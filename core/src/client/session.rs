@@ -19,7 +19,7 @@ pub(super) struct Session {
     ttl: Span,
     /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
-    /// Whether a node has refused or queued a write because of overload since the session was last idle.
+    /// Whether, since the session was last idle, an overloaded node has refused or queued a write.
     is_throttled: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,

@@ -39,7 +39,7 @@ struct Watch {
     refusals: u32,
     /// Bytes of events that the application has not consumed yet.
     unconsumed_bytes: usize,
-    /// Bytes that the application has consumed, but that are not yet reported to the member.
+    /// Bytes consumed by the application and not yet reported to the member.
     credit_to_return: usize,
     /// The events of revision `next` received so far, if the revision arrives in parts.
     partial_revision: Vec<u8>,
@@ -214,7 +214,7 @@ impl Client {
         }
     }
 
-    /// Asks each member in use for the progress of one watch, in rotation.
+    /// Asks each member in use for the progress of one watch. The watches take turns.
     fn ping(&mut self, turn: &mut Turn) {
         let last_pinged = self.watches.last_pinged;
         let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));

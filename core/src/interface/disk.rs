@@ -39,8 +39,8 @@ pub enum DiskAction {
         head: Bytes,
     },
     /// Rename an obsolete file, write `head` at its start, and sync it *and its directory*. The rest of the file keeps
-    /// its content. If part of it is unreadable, a new file of the same length, zero after `head`, replaces it. After a
-    /// crash, the old name, the new name, both or neither may exist.
+    /// its content. If part of it is unreadable, it is replaced by a new file of the same length: `head`, then zeros.
+    /// After a crash, the old name, the new name, both or neither may exist.
     Reuse {
         /// The new name.
         file: FileId,

@@ -60,7 +60,7 @@ pub enum Input {
     /// tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration, as
-    /// long as the node's [origin](crate::Node::origin) is waiting for the start of a restored cluster. In any other
+    /// long as the node's [origin](crate::Node::origin) says that a restored cluster has yet to start. In any other
     /// state the node does not use it.
     TimeOfDay { unix_ns: u64 },
 }

@@ -120,7 +120,7 @@ pub enum Note {
         /// Number of commands.
         commands: u32,
     },
-    /// The leader reported the index assigned to commands that this node forwarded.
+    /// The leader reported the index at which it proposed this node's forwarded commands.
     ForwardProposed { index: Index },
     /// In thrifty mode, a proposal is sent to every member, because the quorum that was asked first was too slow.
     Widened { index: Index },
@@ -260,9 +260,9 @@ pub enum Ignored {
     OtherIncarnation,
     /// The completion of an unknown disk operation.
     UnknownOp,
-    /// A request that a node with an incomplete log cannot answer.
+    /// The node cannot answer the request, because its log is incomplete.
     Incomplete,
-    /// A request for a promise, while another leader may hold a lease that this node granted.
+    /// A promise was requested while another leader may still hold a lease from this node.
     Leased,
 }
 
@@ -281,7 +281,7 @@ pub enum StepDown {
     Renewed,
     /// No phase 1 quorum answered within an election timeout.
     TimedOut,
-    /// A committed batch that this leader did not propose shows that another leader is active.
+    /// Another leader is active: a batch was committed that this leader did not propose.
     Overtaken,
     /// The node shuts down.
     Stopping,
@@ -304,7 +304,7 @@ pub enum Learned {
     Recovered,
     /// Its own journal had recorded the batch as committed.
     Journal,
-    /// It received an `Accept` for an index at least one window higher, in the view in which it accepted the batch.
+    /// It accepted the batch, and received an `Accept` of the same view for an index at least one window higher.
     Implied,
 }
 

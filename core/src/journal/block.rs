@@ -4,7 +4,7 @@
 //! magic 4   crc 4   version 4   length 4   postcard encoding   zeros
 //!                   <--------- crc covers these ------------->
 //! ```
-//! The header is the same in every version of the format, so a block of another version can be told from a damaged one.
+//! The header is the same in every version of the format, so another version is never mistaken for damage.
 
 use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};

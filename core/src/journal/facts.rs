@@ -1,5 +1,5 @@
 //! Derives, from the written bytes alone, which facts a disk write makes durable. The simulator uses this to check the
-//! journal independently, and `ios inspect` to show a log.
+//! journal independently, and `ios inspect` uses it to show a log.
 
 use super::{
     Identity, SnapshotSeal, identity,

@@ -4,7 +4,7 @@
 //!   acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
-//! * A commit index record commits the batch that each index up to it holds *at that point of the replay*. It
+//! * A commit index record commits each index up to its own, with the batch held *at that point of the replay*. It
 //!   applies only to records between the last loss and itself, because the lost record may have replaced an older
 //!   batch.
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
@@ -41,7 +41,7 @@ pub(super) struct Fold {
     losses: Vec<Position>,
     /// Repaired losses. They count again if an index up to the commit index has no committed batch.
     repaired_losses: Vec<Position>,
-    /// The position of the first record that the latest incarnation wrote itself, as opposed to copied. `None` while
+    /// The position of the latest incarnation's first record, not counting the records that it copied. `None` while
     /// that is unknown.
     incarnation_start: Option<Position>,
     divergence: Option<Index>,

@@ -9,7 +9,7 @@
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next update starts by replacing the first half, and then the power fails: that can restore
-//! the state before both updates. Nothing relies on the lost state: the incarnation that wrote it acts on it
+//! the state from before both updates. Nothing relies on the lost state: the incarnation that wrote it acts on it
 //! only once both halves are durable. The incarnation that read it when opening acts only once its own first update is
 //! durable.
 
@@ -112,7 +112,7 @@ pub(super) fn open(
     Ok(file)
 }
 
-/// Reads the file. An unreadable slot counts as blank, as long as at least one slot is readable.
+/// Reads the file. An unreadable slot counts as blank, unless all slots are unreadable.
 pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
     let whole = disk.read(FileId::Identity, 0, FILE_BYTES as usize);
     let mut error = match whole {
@@ -159,7 +159,7 @@ pub(super) fn ends_update(writes: &[(u64, Bytes)]) -> bool {
     writes.iter().any(|(offset, _)| *offset >= (SLOTS_PER_HALF * BLOCK_BYTES) as u64)
 }
 
-/// The newest state on which two slots of a write agree.
+/// The newest state on which two of the written slots agree.
 pub(super) fn agreed_state(writes: &[(u64, Bytes)]) -> Option<StoredIdentity> {
     let slots = decode_slots(writes.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)));
     newest_pair(&slots.into_iter().filter_map(plausible_state).collect::<Vec<_>>())

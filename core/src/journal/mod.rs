@@ -14,8 +14,8 @@
 //! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
-//! rounds. A round includes the waiting slots once the oldest of them has waited for four times the idle time
-//! (`seal_idle`). If no round starts within the idle time, the slots are written alone. There is one round at a time,
+//! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If no
+//! round starts within `seal_idle`, the seal is written alone. There is one round at a time,
 //! and no round spans two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
@@ -54,8 +54,8 @@
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
 //! them as if they were durable. If the power fails later, they are gone, although they were acknowledged. In this
 //! journal, everything that an incarnation relies on is either before the cut or in the fresh segment. The fresh
-//! segment was synced by this incarnation. For the records before the cut, a slot of a later seal exists. A seal is
-//! written only after all earlier rounds, and the seals among them, are synced. The slot itself may be in the page
+//! segment was synced by this incarnation. The records before the cut are durable, because a slot of a later seal
+//! exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page
 //! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
 //! are readable but not on the disk. They belong to the last round or the last seal, and are copied as well. If slots
 //! are corrupt, the last seal seems older than it is, and more is copied than necessary.
@@ -186,7 +186,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Whether the disk was formatted for an initial configuration that has this hash.
+    /// Whether `hash` identifies the initial configuration for which the disk was formatted.
     pub fn has_genesis(&self, hash: u64) -> bool {
         self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
     }
@@ -288,8 +288,8 @@ pub struct Journal {
     /// Number of the last disk operation in this incarnation.
     last_op: u64,
 
-    /// Inputs for the fresh segment: the recovered records to copy into it, the position in the old segment from which
-    /// it takes over, and the number of records in the old segment's predecessor.
+    /// Inputs for the fresh segment, in field order: the recovered records to copy into it, the cut in the old segment,
+    /// and the number of records in the old segment's predecessor.
     copies: Vec<StoredRecord>,
     cut: u32,
     previous_records: Option<u32>,
@@ -308,7 +308,7 @@ pub struct Journal {
     staged_bytes: usize,
     round: Option<Round>,
     snapshots: Snapshots,
-    /// Headers of durable records whose slots are not written yet, and when the first of them became durable.
+    /// Headers of durable records whose slots are not written yet, and when the first such record became durable.
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
     unsealed_since: Time,
@@ -448,7 +448,7 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions below this [level](crate::level) refuse it. Later records wait until
+    /// Marks the directory so that versions of Ios below this [level](crate::level) refuse it. Later records wait until
     /// the mark is durable. Called before writing anything that those versions cannot read.
     pub fn require_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
@@ -491,7 +491,7 @@ impl Journal {
             self.snapshots.loss = LossStatus::Repaired(self.appended + 1);
         }
         if let Record::CommitIndex { index } = record {
-            // Nothing waits for a commit index record, and the last of several in a row replaces the others.
+            // Nothing waits for a commit index record, so of several consecutive ones only the last is kept.
             if let Some(StoredRecord::Record(Record::CommitIndex { index: last })) = self.staged.last_mut() {
                 *last = index.max(*last);
                 return;
@@ -506,7 +506,7 @@ impl Journal {
         self.staged.push(item);
     }
 
-    /// Appends a commit index that the caller needs to be durable: a ticket taken after this call covers it.
+    /// Appends a commit index record that must become durable: a ticket taken after this call covers it.
     pub fn append_commit_index(&mut self, index: Index) {
         self.append(Record::CommitIndex { index });
         self.last_urgent = self.appended;
@@ -600,7 +600,7 @@ impl Journal {
         Ok(true)
     }
 
-    /// Abandons the file that a failed operation was creating, if nothing relies on it yet.
+    /// Abandons the file that a failed operation was creating, if nothing relies on that file yet.
     fn abandon_creation(&mut self, op: OpId) -> bool {
         if let Some(successor) = self.creation.take_if(|creation| creation.op == op) {
             self.snapshots.to_remove.extend(successor.old.map(FileId::Segment));
@@ -690,7 +690,7 @@ impl Journal {
         self.options.persistence == Persistence::None
     }
 
-    /// Whether slots or commit index records are waiting, and no round is in progress that would write them.
+    /// Whether slots or commit index records are waiting, with no round in progress to write them.
     fn has_deferred_writes(&self) -> bool {
         let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
         waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_level_change()

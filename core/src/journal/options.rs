@@ -32,10 +32,10 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// When its data is synced. Corruption can be located once the record is older than 5 * `seal_idle` plus the time
+    /// Once its data is synced. Corruption can be located if the record is older than 5 * `seal_idle` plus the time
     /// of three syncs.
     Lazy,
-    /// When its id slot is synced too. Corruption can be located even in the newest record, at the price of a second
+    /// Once its id slot is synced too. Corruption can be located even in the newest record, at the price of a second
     /// sync.
     Eager,
 }

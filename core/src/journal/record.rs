@@ -11,8 +11,8 @@
 //! 60 kind  61 view's node  62 promised view's node  63 known committed
 //! 64 view's round   72 index   80 batch digest   88 promised view's round
 //! ```
-//! A header states its own position, so neither a misdirected write nor a client's payload that looks like a record is
-//! mistaken for a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.
+//! A header states its own position. So a misdirected write is never mistaken for a record, and neither is a payload
+//! that imitates one. The payload (a batch) needs no checksum of its own, because its digest is in the header.
 
 use crate::{
     batch::Batch,
@@ -47,7 +47,7 @@ pub enum Record {
         index: Index,
         batch: Batch,
     },
-    /// Everything up to `index` is committed, with the batches recorded before this record. This record needs no sync
+    /// Commits everything up to `index`, using the batches that precede this record. This record needs no sync
     /// of its own. After a loss it covers only the indexes recorded since that loss: a recovered entry that is
     /// not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
     /// known to be committed.
@@ -59,7 +59,7 @@ pub enum Record {
     Whole,
 }
 
-/// A record on disk: a record of the replica, or the journal's marker for a lost one.
+/// A record on disk: one that the replica appended, or the journal's marker for a lost one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum StoredRecord {
     Record(Record),

@@ -70,7 +70,7 @@ fn verdict(body: BodyState, seal: SlotState, has_later_write: bool) -> Verdict {
 /// The end of the recovered log, where the new incarnation continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Tail {
-    /// Position of the last seal in the newest segment. Records from here on might be in the page cache only, or lack
+    /// Where the newest segment's last seal begins. Records from here on might be in the page cache only, or lack
     /// their slots, so they are copied to a fresh segment.
     pub(super) cut: u32,
     /// Number of records in the segment before the newest, if that is readable.
@@ -83,8 +83,8 @@ pub(super) struct Tail {
     pub(super) segments: Vec<(u64, Index)>,
 }
 
-/// Reads all segments from `oldest` to `newest`, in this order. Later ones are leftovers of a crash; a snapshot has
-/// replaced earlier ones.
+/// Reads all segments from `oldest` to `newest`, in this order. Later segments are leftovers of a crash, and earlier
+/// ones have been replaced by a snapshot.
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
@@ -235,8 +235,8 @@ struct SegmentReader<'a> {
     located_end: u64,
     /// Records found by searching beyond a gap, if that was necessary.
     search_results: Option<BTreeMap<u32, Header>>,
-    /// The ordinal of the first record of the newest seal that has a readable slot. Every earlier record is durable and
-    /// sealed.
+    /// The ordinal at which the newest seal begins, counting only seals with a readable slot. Every earlier record is
+    /// durable and sealed.
     last_seal: u32,
     promised: View,
     buffer: Vec<u8>,

@@ -70,10 +70,10 @@ pub(super) struct SegmentHeader {
 /// How the first segment of an incarnation continues the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct IncarnationStart {
-    /// Records of the previous segment from this ordinal on are replaced by this segment.
+    /// This segment replaces the previous segment's records from this ordinal on.
     pub(super) cut: u32,
-    /// Number of records in the segment before the previous one, in case the previous one has no record that states
-    /// this number.
+    /// Number of records in segment N - 2, where this is segment N. Needed if no record of segment N - 1 states that
+    /// number.
     pub(super) previous_records: Option<u32>,
     /// Number of records that were copied here, with their slots, before the identity listed this segment.
     pub(super) copies: u32,

@@ -6,8 +6,8 @@
 //! block               crc of what follows 4, number 4, index 8, then its part of the stream
 //! ```
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. That is better than a seal in the file itself, or a rename, because the identity has six copies and
-//! survives the corruption of four, so a damaged snapshot is never mistaken for an unfinished one. The same write that
+//! all blocks. That is better than a rename, or a seal in the file itself: the identity has six copies and survives
+//! the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that
 //! makes the snapshot valid also lists the oldest segment still needed. Before that write the file is a leftover that
 //! the next opening removes; after it, older segments are removed or reused. So a crash between any two disk operations
 //! leaves either the old log, or the snapshot and the log after it.
@@ -145,7 +145,7 @@ pub(super) struct Snapshots {
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
-    /// The segments filled by this incarnation whose files can be reused, ascending.
+    /// The segments whose files can be reused, ascending. All of them were filled by this incarnation.
     pub(super) reusable: VecDeque<u64>,
     /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
@@ -268,7 +268,7 @@ impl Journal {
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
-    /// A valid snapshot is never overwritten while it is readable.
+    /// A valid snapshot is never overwritten unless it is damaged.
     pub fn draft_snapshot(&mut self, index: Index, state_hash: u64, block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// Payloads of at least this many bytes are written from their own buffer; smaller ones are copied into a common one.
 const ZERO_COPY_BYTES_MIN: usize = 4096;
-/// Once this many slots are pending, the next round writes them. That many slots fill four disk blocks.
+/// Once this many slots are pending, the next group commit writes them. That many slots fill four disk blocks.
 const PENDING_SLOTS_MAX: usize = 128;
 
 /// The state of the journal's segments.
@@ -30,11 +30,11 @@ pub(super) enum WriterStage {
     Closed,
     /// The first segment of this incarnation is being created.
     Creating,
-    /// The records recovered from the last seal onwards are being copied into the initial segment.
+    /// The recovered records, starting at the last seal, are being copied into this incarnation's first segment.
     Copying,
     /// The identity is being updated to point to the new segment. `change` is the number of that identity change.
     UpdatingIdentity { change: u64 },
-    /// Rounds are written as records arrive.
+    /// Records are written as they arrive, in rounds (group commits).
     Running,
     /// The segment is full. Its last round is being sealed, and the next segment is needed.
     Rolling { since: Time },
@@ -252,7 +252,7 @@ impl Journal {
             Some(Round { op, since: now, segment, records: 0, sealed_records: 0, bytes: 0, headers: Vec::new() });
     }
 
-    /// Records the current segment as the newest in the next identity update.
+    /// Schedules an identity update that names the current segment as the newest.
     fn record_segment_in_identity(&mut self) {
         self.identity.stored.newest_segment = self.segment().number;
         self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };

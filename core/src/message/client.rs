@@ -19,8 +19,8 @@ pub enum ReadMode {
     /// Only the leader answers. Linearizable.
     #[default]
     Leader,
-    /// A quorum read: any member that serves such reads answers, after a phase 1 quorum has reported how far its logs
-    /// extend. Linearizable.
+    /// A quorum read: any member that serves such reads answers, after the members of a phase 1 quorum have reported
+    /// how far their logs extend. Linearizable.
     Participant,
     /// Any member answers at once from its own state. The result is as of the reported revision, and may be old.
     Stale,
@@ -124,7 +124,7 @@ pub enum Admin {
     /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once the node has heard from
     /// another leader.
     Transfer {
-        /// The new leader. If this is `None`, the member that answers fastest is chosen.
+        /// The new leader. If this is `None`, the leader picks the member that answers fastest.
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
@@ -260,8 +260,8 @@ pub enum ClientResponse<P = Bytes> {
         report: Box<Report>,
     },
     /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless they
-    /// take several megabytes. Such a revision is split over several responses. Each of them except the last has only
-    /// events of that revision, and has that revision as both `from` and `next`.
+    /// take several megabytes. Such a revision is split over several responses. All but the last of these
+    /// contain only events of that revision, and both their `from` and their `next` equal that revision.
     Events {
         /// From the request.
         tag: u64,
@@ -278,7 +278,7 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         /// `None` if the node has no snapshot yet that satisfies the request.
         snapshot: Option<Box<DurableSnapshot>>,
-        /// Bytes written so far of the snapshot that is being taken. A waiting client can tell from this whether the
+        /// If a snapshot is being taken, the number of bytes written so far. This shows a waiting client whether the
         /// snapshot makes progress.
         written: u64,
     },

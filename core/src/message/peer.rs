@@ -77,7 +77,7 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         /// The number of the heartbeat within its view. Acknowledgements repeat it.
         round: u64,
-        /// The commit index of the view; zero until the recovered range is committed.
+        /// The leader's commit index; zero until it has committed the entries that it recovered in phase 1.
         commit_index: Index,
     },
     /// Acknowledges a heartbeat: the sender follows `view`.
@@ -86,7 +86,7 @@ pub enum PeerMessage<P = Batch> {
         /// The number of the heartbeat. It also acknowledges all earlier ones.
         round: u64,
         /// Set if the sender's log is incomplete or has an unreadable record: everything up to here must be committed
-        /// to repair the log. Zero if the sender is waiting for a snapshot of the state, and so cannot lead.
+        /// to repair the log. The index is zero if the sender is waiting for a snapshot, and so cannot lead.
         incomplete_until: Option<Index>,
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
@@ -105,7 +105,7 @@ pub enum PeerMessage<P = Batch> {
     Entries {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// The sender's view and commit index, if it leads and its window is open.
+        /// The sender's view and commit index, if it is the leader and has begun to accept requests.
         leading: Option<Box<(View, Index)>>,
         /// Indexes and batches.
         entries: Vec<(Index, P)>,
@@ -177,7 +177,7 @@ pub enum PeerMessage<P = Batch> {
         /// The view that it led.
         view: View,
     },
-    /// Read index: asks the leader for the index that a read arriving now must see.
+    /// Read index: asks the leader up to which index the log must be applied to serve a read that arrives now.
     ReadIndexAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
@@ -203,8 +203,8 @@ pub enum PeerMessage<P = Batch> {
         /// From the request.
         attempt: u32,
     },
-    /// A candidate asks for batches that promises have omitted. If `wanted` is empty, the message only shows that the
-    /// candidate is alive.
+    /// A candidate asks for batches that were omitted from promises. If `wanted` is empty, the message only shows
+    /// that the candidate is alive.
     BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
     /// The answer to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. They may be
     /// uncommitted.
@@ -249,12 +249,12 @@ pub struct AcceptDigest {
     pub attempt: u32,
 }
 
-/// The state of a member when it probes a link. Only that member interprets it.
+/// The sender's state at the time of a probe. The receiver echoes it without interpreting it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Probe {
     pub incarnation: Incarnation,
     pub sent: Time,
-    /// The highest index that it knew to be chosen.
+    /// The highest index that the sender knew to be chosen.
     pub chosen: Index,
 }
 
@@ -290,9 +290,9 @@ pub enum ForwardOutcome {
         index: Index,
         /// The digest of their batch.
         digest: Digest,
-        /// The position of the first command in the batch.
+        /// The position that the first of these commands has in the proposed batch.
         at: u32,
-        /// The position of the first command among the forwarded commands.
+        /// The position that the same command had in the `Forward` message.
         first: u32,
         /// Number of consecutive commands.
         count: u32,
@@ -474,7 +474,7 @@ impl fmt::Display for LinkRefusal {
     }
 }
 
-/// One chunk of a promise. If a covered index above `compacted_below` has no entry, the sender holds nothing there.
+/// One chunk of a promise. It lists everything that the sender holds in `from..to`, above `compacted_below`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Promise<P = Batch> {
     pub view: View,

@@ -106,7 +106,7 @@ pub struct Report {
     /// log.
     pub lag: Option<u64>,
     pub usage: Usage,
-    /// How each member was started: this member, and every member that it has connected to since its start.
+    /// How members were started. Covers this member, and every peer that it has connected to since its own start.
     pub launches: BTreeMap<NodeId, Launch>,
     /// Filled in by the driver.
     pub host: Host,
@@ -117,7 +117,7 @@ pub struct Report {
 pub struct Usage {
     /// Bytes of the current state, and this member's quota.
     pub state: Utilization,
-    /// Bytes of earlier states, and the size at which the oldest are compacted.
+    /// Bytes of old revisions, and the limit at which the oldest are compacted.
     pub history: Utilization,
     pub keys: u64,
     pub leases: u64,
@@ -220,8 +220,7 @@ pub struct Host {
     pub memory: Utilization,
     /// Number of client connections, over all protocols.
     pub clients: Utilization,
-    /// The number of files that the process needs at the maximum number of connections, and the number that it may
-    /// open.
+    /// The file descriptors that the process would need at its connection limit, and its limit on open files.
     pub files: Utilization,
     /// Whether the data directory accepts writes.
     pub storage: Storage,
@@ -259,7 +258,7 @@ pub struct Certificate {
     pub reload_error: Option<String>,
     /// Whether its extended key usage allows server authentication.
     pub is_for_servers: bool,
-    /// A defect of the files in use that may make some clients fail, apart from the certificate's dates and key usage.
+    /// Any other defect of the loaded certificate files (not dates or key usage) that may make some clients fail.
     pub defect: Option<String>,
 }
 

@@ -13,7 +13,7 @@ pub struct SnapshotSeal {
     pub index: Index,
     /// Hash of the state in the snapshot.
     pub state_hash: u64,
-    /// The number of stream bytes in each block except the last.
+    /// How many bytes of the snapshot stream each block holds. The last block may hold fewer.
     pub block: u32,
     /// The length of the whole snapshot stream in bytes.
     pub length: u64,
@@ -27,7 +27,7 @@ impl SnapshotSeal {
         self.length.div_ceil(u64::from(self.block.max(1)))
     }
 
-    /// The number of stream bytes in block `number`.
+    /// How many bytes of the snapshot stream block `number` holds.
     pub fn bytes_of(&self, number: u64) -> usize {
         let remaining = self.length.saturating_sub(number.saturating_mul(u64::from(self.block)));
         remaining.min(u64::from(self.block)) as usize

@@ -66,7 +66,7 @@ pub enum OpenError {
     Journal(JournalError),
     /// The journal holds two different committed batches at one index.
     Diverged(Index),
-    /// The journal has a gap larger than any that a correct node leaves.
+    /// The journal has a gap so large that no correct node could have left it.
     LogGap(LogGap),
     /// The journal holds a promise for a view higher than any real cluster can reach.
     Promise(View),
@@ -172,8 +172,8 @@ enum Phase {
     TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// A member refused this node because that member knows a later incarnation of this node's disk. This node waits
-    /// until its journal has recorded the refusal, so that it cannot be restarted.
+    /// A peer has refused this node, because the peer knows a later incarnation of this node's disk. Before the node
+    /// stops, it waits for the journal to record the refusal. That record prevents a restart.
     Retiring {
         by: NodeId,
         ticket: Ticket,
@@ -223,7 +223,7 @@ impl<S: Service> Node<S> {
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
         check_gaps(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
-        // A new round is only one above the highest round seen, so a valid promise is far below twice the maximum.
+        // A candidate only adds one to the highest round seen, so valid rounds stay far below twice `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
@@ -370,8 +370,8 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// Consumes a member that will never vote again. Returns the state in its snapshot, unless the snapshot is lost,
-    /// and the answer that the member would give to a `Prepare` for all entries above the snapshot.
+    /// Consumes a member that will never vote again. Returns the state in its snapshot (`None` if that is lost),
+    /// and its phase 1 response for all entries above the snapshot.
     pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
@@ -426,7 +426,7 @@ impl<S: Service> Node<S> {
         (!self.replica.is_repairing()).then(|| self.replica.known_commit_index().0.saturating_sub(self.applied.0))
     }
 
-    /// This node's heartbeat interval, if the current lease forces it to be shorter than the configured interval.
+    /// The heartbeat interval in effect, if the lease duration forces it below the configured interval.
     pub fn shortened_heartbeat(&self) -> Option<Span> {
         let options = &self.config.options;
         Some(options.heartbeat_for(self.configuration())).filter(|heartbeat| *heartbeat != options.heartbeat)
@@ -550,8 +550,8 @@ impl<S: Service> Node<S> {
 
     // ---- Consequences of any input.
 
-    /// Processes the results of the last input: durable records, committed batches and confirmed reads. If this step's
-    /// output `is_urgent`, a large batch is deferred to the next step.
+    /// Processes the results of the last input: durable records, committed batches and confirmed reads. If `is_urgent`,
+    /// this step's output must be sent first, so a large batch is not executed until the next step.
     fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
@@ -616,8 +616,8 @@ impl<S: Service> Node<S> {
             })
     }
 
-    /// Executes everything that is committed, and lets a new leader accept requests once its recovered range is
-    /// applied.
+    /// Executes everything that is committed, and lets a new leader accept requests once it has applied the entries
+    /// that it recovered in phase 1.
     fn execute_all(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);

@@ -172,7 +172,7 @@ mod tests {
         };
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);
-        // Most of client 1's reads are refused once it turns out to be slow. No read of another client is refused.
+        // Once client 1 turns out to be slow, most of its queued reads are refused, which empties the shared queue.
         ready.set_flow(ConnectionId(1), false);
         ready.push(read(0, 1, 10), 10_000).unwrap_err();
         let (refused, answered): (Vec<_>, Vec<_>) = core::iter::from_fn(|| ready.next()).partition(Result::is_err);

@@ -149,8 +149,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Checks that this member can serve a watch. A member without a leader accepts only stale watches, because it may
-    /// be cut off from the others.
+    /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
+    /// accepts only watches that tolerate stale data.
     fn check_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
         if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);

@@ -4,8 +4,8 @@
 //! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, it
 //! replaces that state in one step.
 //!
-//! A client copies the newest snapshot for a backup, block by block. It gets a file that is already on disk, so a
-//! backup costs the event loop little more than sending it.
+//! For a backup, a client copies the newest snapshot block by block. That file is already on disk, so the event loop
+//! does little more than send it.
 
 use super::{Node, Phase, requests::RequestOutcome};
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 
-/// Maximum number of blocks that are read for clients at the same time. The rest of the journal's read capacity is left
+/// Maximum number of concurrent block reads on behalf of clients. The rest of the journal's read capacity is left
 /// for peers.
 const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";

@@ -7,7 +7,7 @@
 //! cross), otherwise by testing every pair.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
-//! outside this module compares the number of members with anything.
+//! outside this module counts members to decide whether they form a quorum.
 
 mod spec;
 
@@ -184,8 +184,7 @@ impl QuorumSystem {
     fn disjoint_pair(&self) -> Option<(NodeSet, NodeSet)> {
         match (&self.phase2, &self.phase1) {
             (QuorumRule::Count(phase2), QuorumRule::Count(phase1)) => {
-                // Two quorums defined by counts always intersect if and only if the sum of the counts exceeds the
-                // number of members.
+                // Every Q1 intersects every Q2 if and only if their sizes add up to more than the number of members.
                 let exceed = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
                 assert!(exceed, "a phase 1 quorum misses a phase 2 quorum");
                 None

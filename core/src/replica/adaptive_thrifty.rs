@@ -7,10 +7,11 @@
 //! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: each period of [`PERIOD_BATCHES`]
 //! batches contains a *trial*, one block of [`BLOCK_BATCHES`] batches.
 //!
-//! The leader compares the second half of the trial, when members that were left out before have caught up, with the
-//! second half of the preceding block, which ran under the same load. With enough measurements, the leader
-//! switches to the other mode if that is clearly faster. One late thrifty batch loses more time than thousands of
-//! others save. So after a late batch the leader sends to all again, until new measurements favour thrifty mode.
+//! The leader compares the trial with the preceding block, which ran under the same load. Only the second half of each
+//! block is measured, so that previously skipped members have time to catch up. With enough measurements, the leader
+//! switches to the other mode if that is clearly faster. A batch is *late* if its quorum does not answer in time. One
+//! late batch costs more time than thrifty mode saves on thousands of others. So after a late batch the leader sends to
+//! all again, until new measurements favour thrifty mode.
 //!
 //! # Why it is safe
 //! This file only affects which members receive a batch *first*. A late batch goes to every member.

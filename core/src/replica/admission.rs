@@ -1,14 +1,14 @@
 //! Admission control: the queue in which commands wait for the send window, at a leader and at a follower that
 //! forwards them.
 //!
-//! - *Flow control.* Commands leave within a [send window](crate::send_window). So under overload they wait here,
+//! - *Flow control.* A [send window](crate::send_window) limits the bytes in flight. Under overload commands wait here,
 //!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
 //! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
 //!   [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused too, so
 //!   that its client gets the refusal in time, and no capacity goes to clients that have timed out.
-//! - *Urgent commands* keep sessions and leases alive. They leave first and do not use up the window. Their bytes
-//!   in flight are limited in proportion to the window, and each connection has a quota of queued urgent bytes, beyond
-//!   which its commands count as ordinary. A few small commands bypass the queue too, so that a flood of large values
+//! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the window. Their
+//!   bytes in flight have a separate limit, proportional to the window. Each connection has a quota of queued urgent
+//!   bytes; further commands are ordinary. A few small commands bypass the queue too, so that a flood of large values
 //!   does not keep a client from taking a lock.
 //!
 //! # Why it is safe
@@ -235,8 +235,8 @@ pub(super) struct Backlog {
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// For each group of urgent commands in flight: the number it was sent under, and its size in bytes. The send
-    /// window does not count these commands.
+    /// For each group of urgent commands in flight: the `number` passed to `take_urgent`, and the group's size in
+    /// bytes. The send window does not count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
     urgent_bytes_in_flight: u64,
 }
@@ -345,8 +345,8 @@ impl Backlog {
         queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
     }
 
-    /// Whether a command of `size` bytes is small enough, compared with the queued commands, to bypass them without
-    /// delaying them.
+    /// Whether a command of `size` bytes may bypass the queue. It must be so small that it barely delays the queued
+    /// commands.
     #[inline]
     fn may_bypass(&self, now: Time, size: usize) -> bool {
         self.is_congested(now)

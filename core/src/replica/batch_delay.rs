@@ -9,7 +9,8 @@
 //!   batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
 //!   spread. After a long pause, the first client is assumed to be alone.
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
-//!   clients do not come, the latency of a request grows by half; between distant members the cost is negligible.
+//!   clients do not come, the latency of a request grows by half. Between distant members, one millisecond is
+//!   negligible.
 //!
 //! This file affects when a batch is proposed, never which batch is proposed.
 

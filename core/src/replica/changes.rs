@@ -1,6 +1,6 @@
 //! An operator's request to change the configuration, and the leader's checks of it.
 //!
-//! A leader refuses a change after which the cluster might become unavailable. Safety does not depend on that: a change
+//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on that: a change
 //! that is committed anyway takes effect by the rules of [`super::epochs`], or has no effect.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
@@ -103,7 +103,7 @@ impl Replica {
     fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
         let epoch_config = self.log.history().epoch_after(self.log.commit_index());
         if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
-            // A repeated request.
+            // A repeated request: this change is committed already.
             return Ok(());
         }
         let changed = self.check_change(self.role.leader(), change)?;

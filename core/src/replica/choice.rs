@@ -114,8 +114,8 @@ pub fn decide(
         let batch = batches.chain(fetched).find(|batch| batch.digest() == digest);
         batch.map_or_else(|| Decision::Fetch(digest, holders(digest)), |batch| decision(batch.clone()))
     };
-    // Rule 1. It also covers a member that knew the batch to be committed but lost its body, if another member still
-    // holds the batch.
+    // Rule 1. It also applies if one member knew the batch to be committed but lost the batch's body, and another
+    // member still holds the batch.
     for (_, entry) in &entries {
         if let (true, Some((_, digest))) = (entry.committed, entry.acceptance()) {
             return with_batch(Decision::Committed, digest);

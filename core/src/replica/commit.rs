@@ -34,7 +34,7 @@ const FETCH_ENTRIES: u64 = 256;
 /// Maximum payload bytes in one answer, unless a single entry is larger. Kept small so that answers do not delay new
 /// commits on the same link; catching up costs one round trip for each answer.
 const FETCH_BYTES: usize = 32 << 10;
-/// How long a silent member is skipped, in election timeouts.
+/// For how many election timeouts a fetch skips a silent member.
 const SILENT_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
@@ -121,7 +121,7 @@ impl CommitTracker {
         self.note_chosen(commit_index);
     }
 
-    /// Ends a request to `peer` that was answered by a message other than `Entries`.
+    /// Ends the pending fetch from `peer`, which has answered with a message other than `Entries`.
     pub(super) fn forget_fetch_from(&mut self, peer: NodeId) {
         self.fetch.take_if(|fetch| fetch.peer == peer);
     }
@@ -253,7 +253,7 @@ impl Replica {
         self.fetch_if_missing(turn, view.node);
     }
 
-    /// Handles a batch that arrives after the commit index that covers it.
+    /// Commits a batch that arrives late, if a commit index received earlier already covers it.
     pub(super) fn commit_if_covered(&mut self, turn: &mut Turn, view: View, index: Index) {
         if self.commits.view_commit_index.0 == view && index <= self.commits.view_commit_index.1 {
             self.commit_if_accepted_in(turn, view, index, Learned::CommitIndex);
@@ -309,7 +309,7 @@ impl Replica {
         turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to });
     }
 
-    /// The next member to ask, in a ring of the reachable members that starts before this one and goes backwards.
+    /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.
     /// Members that did not answer, or were slow to report that they have nothing, are skipped for a while, or until a
     /// whole round has found nothing; the next round includes them.
     ///

@@ -2,9 +2,10 @@
 //! (`Probe`, `ProbeAck`).
 //!
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
-//! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica repeats no
-//! request with a large answer. It sends a `Probe` instead. The `ProbeAck` travels in the bulk lane, behind every batch
-//! and every answer that the peer has sent before. An answer counts as lost only if it has not arrived by then.
+//! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does not
+//! repeat a request whose answer is large. It sends a `Probe` instead. The `ProbeAck` travels in the bulk lane, behind
+//! every batch and every answer that the peer has sent before. An answer counts as lost only if it has not arrived
+//! before the `ProbeAck`.
 //!
 //! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
 //! same probe shows which batches are lost and must be fetched.
@@ -27,7 +28,7 @@ use alloc::collections::BTreeMap;
 /// How long bulk data counts as contact with a peer, in election timeouts.
 const BULK_GRACE_TIMEOUTS: u64 = 16;
 
-/// The links on which bulk data has moved since they came up.
+/// The links that have carried bulk data since they came up.
 pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -104,8 +104,8 @@ impl Replica {
         next.unwrap_or(self.me)
     }
 
-    /// The replica that takes over a proposal which the delegates in `tried` did not finish. The leader itself comes
-    /// last.
+    /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
+    /// the last resort.
     pub(super) fn replacement_coordinator(&self, now: Time, tried: NodeSet) -> NodeId {
         let Delegate::Rotate(most) = self.options.delegate else { return self.me };
         let mut others = self.delegates(now).take(usize::from(most));
@@ -312,7 +312,7 @@ impl Replica {
         }
     }
 
-    /// Retransmits late proposals to every member that has not accepted them.
+    /// Retransmits each late proposal to every member that has not accepted it.
     pub(super) fn retry_delegations(&mut self, turn: &mut Turn) {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known = self.commits.commit_index_of(view).max(self.log.commit_index());

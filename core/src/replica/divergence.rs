@@ -65,7 +65,7 @@ impl Replica {
         self.checkpoints.own.back().copied()
     }
 
-    /// Drops the comparison results from an earlier view that this node led.
+    /// Drops the results of the state hash comparisons that this node made as leader of an earlier view.
     pub(super) fn reset_comparisons(&mut self) {
         self.checkpoints.compared.clear();
     }

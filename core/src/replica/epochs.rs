@@ -36,10 +36,10 @@
 //!   that before it campaigns.
 //! - *A new disk* has forgotten what the lost disk accepted and promised. Both only matter in the old epoch, in which
 //!   the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
-//! - *Crashes*: the identity alone determines in which epoch a disk votes. A crash before it is durable leaves the disk
-//!   in the old epoch, and it repeats the steps: nothing was promised in the new one. If power fails everywhere after
-//!   the identity is durable, the record of the second step shows that b is committed, although no member may vote on
-//!   b any more.
+//! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before that write is durable,
+//!   the disk is still in the old epoch, and the replica repeats the steps: nothing was promised in the new epoch. If
+//!   power fails everywhere after the identity is durable, the record of the second step shows that b is committed,
+//!   although no member may vote on b any more.
 //! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
 //! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. Its proposals
 //!   are not above b, and those up to b are committed already, so it can only propose the same batches.
@@ -154,7 +154,7 @@ impl Replica {
 
     /// The peers to ask for committed entries.
     pub(super) fn fetch_sources(&self) -> NodeSet {
-        // The voters that this replica knows may all be gone, and then the current voters look like learners.
+        // All voters known to this replica may have been replaced. The current voters then look like learners to it.
         let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
         if may_be_behind || voters.is_empty() { self.links.known() } else { voters }
@@ -304,7 +304,7 @@ impl Replica {
     fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
-            // Only a disk with a vote sends a view of this epoch.
+            // Only a disk with a vote sends a message with a view of this epoch.
             self.links.unverify(from);
         }
         let commit_index = match message {

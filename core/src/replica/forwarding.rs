@@ -39,7 +39,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// How many of the latest outputs are searched for an answer into which a refusal can be merged.
+/// A refusal can be merged into an earlier answer. This many of the latest outputs are searched for one.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
@@ -267,9 +267,10 @@ impl Replica {
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
 
-    /// Times out commands for which the leader reported no index in time, or whose batch was not executed here in time:
-    /// this replica may hear the leader and still be unable to fetch that batch. While bulk data moves, the commands
-    /// probably wait behind it, and a retry would only add load.
+    /// Times out a command if the leader has not reported its index in time, or its batch was not executed here in
+    /// time: this replica may hear the leader and still be unable to fetch that batch.
+    ///
+    /// While bulk data moves, the commands probably wait behind it, and a retry would only add load.
     pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;

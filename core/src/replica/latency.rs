@@ -12,8 +12,8 @@
 //!   two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike, such
 //!   as a pause of the leader, favours none of them.
 //! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that answered a request late is
-//!   ranked last for a while. That period doubles each time it is late again soon after. The next batch sent to it
-//!   tests it again.
+//!   ranked last for a while. That period doubles each time the member is late again soon after the period ends. The
+//!   next batch sent to the member tests it again.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
 //!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
 //!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently

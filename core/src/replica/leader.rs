@@ -176,8 +176,8 @@ impl Leader {
         }
     }
 
-    /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk and the
-    /// peers have not chosen it without this disk. A batch proposed now would not be durable any sooner.
+    /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk, unless
+    /// the peers have already chosen it. A batch proposed now would not be durable any sooner.
     pub(super) fn waits_for_own_sync(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))

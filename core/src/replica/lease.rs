@@ -10,9 +10,8 @@
 //!    start.
 //! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
 //!    answers reads alone for [`Lease::safe_duration`](crate::configuration::Lease::safe_duration),
-//!    measured on its own clock
-//!    from when it *sent* the round. It records a read index, as for other leader reads, and the read waits until that
-//!    index is applied.
+//!    measured on its own clock from when it *sent* the round. It records a read index, as for other leader reads, and
+//!    the read waits until that index is applied.
 //! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`super::transfer`]).
 //!
 //! # Why this is linearizable
@@ -34,9 +33,9 @@
 //!   release only while v is its highest promise, so a release cannot end a grant to a later view.
 //!
 //! So the whole duration passed on m's clock between receiving the round and promising more than v. The round was
-//! received after it was sent. By the bound on clock errors, the leader's clock then shows more than the time that it
-//! relies on, so its lease was over: a contradiction. A member that acknowledged a later round counts for an earlier
-//! one too, because its grant began later still.
+//! received after it was sent. By the bound on clock errors, more than the safe duration has then passed on the
+//! leader's clock, so its lease was over: a contradiction. A member that acknowledged a later round counts for an
+//! earlier one too, because its grant began later still.
 //!
 //! - *Crashes*: an acknowledgement implies a durable promise of v; the grant itself is in memory only. A leader that
 //!   restarts leads none of its earlier views, and rule 2 binds it too.

@@ -272,8 +272,8 @@ impl Links {
         is_new
     }
 
-    /// Marks the link unverified until the peer answers another `Hello`. Called when `peer` sends a message that the
-    /// disk known for this link cannot have sent, which shows that a delayed `Hello` was mistaken for a current one.
+    /// Marks the link unverified until the peer answers another `Hello`. Called when a message from `peer` cannot have
+    /// come from the disk recorded for this link. In that case a delayed `Hello` was mistaken for a current one.
     pub(super) fn unverify(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked_disk = None;
         self.classify(peer);
@@ -470,7 +470,7 @@ impl Replica {
         if hello.answer {
             self.send_hello(turn, NodeSet::only(from), false);
         }
-        // The peer has this node's Hello by now: the peer's Hello either answered it, or has just been answered.
+        // The peer has been sent this node's `Hello`, either before its own `Hello` or just now in reply to it.
         if is_new && let Some(launch) = &self.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }

@@ -22,14 +22,14 @@ use crate::{
 use alloc::{boxed::Box, collections::VecDeque};
 use core::mem;
 
-/// How many indexes beyond its last entry a replica may store a batch. A replica that is further behind fetches first.
+/// A replica stores a batch at most this many indexes beyond its last entry. If it is further behind, it fetches first.
 pub const GAP_MAX: u64 = 1 << 16;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
 /// records in the largest segment. A data directory that has lost more records is of no use to its cluster.
 const LOST_RECORDS_MAX: u64 = 1 << 24;
 
-/// Two neighbouring indexes in a journal that are further apart than any replica could have written them.
+/// A gap between two neighbouring indexes in a journal, too large for any replica to have written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGap(pub Index, pub Index);
 

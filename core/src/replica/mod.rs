@@ -33,8 +33,8 @@
 //! answer from peers), `turn` (the context of one step, and messages held back until the disk has synced).
 //!
 //! ```text
-//!              leader silent                  a phase 1 quorum misses      phase 1 quorum promised,
-//!                                             the leader too (pre-vote)    every index decided
+//!              leader silent                  no leader is heard by a      phase 1 quorum promised,
+//!                                             phase 1 quorum (pre-vote)    every index decided
 //!   Follower ----------------> PreCandidate ----------------> Candidate ---------------------> Leader
 //!      ^  ^                         |                           |   ^                            |  |
 //!      |  +---- leader heard -------+                           |   +--- a peer promised a ------+  |
@@ -160,7 +160,7 @@ pub struct Replica {
     fetched_batches: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
     candidacy_timeouts: u32,
-    /// Whether this node has skipped an election in favour of members that lag less, since it last heard from a leader.
+    /// Whether, since it last heard from a leader, this node has skipped an election in favour of less lagging members.
     has_deferred: bool,
     progress: LeaderProgress,
     timers: Timers,
@@ -357,8 +357,8 @@ impl Replica {
         }
     }
 
-    /// Sends the messages and counts the acceptances whose records are durable by now. Then ends the epoch, if that has
-    /// become possible since the last call.
+    /// Releases what was waiting for records that are now durable: sends held messages, and counts or reports this
+    /// node's acceptances. Then ends the epoch, if that has become possible since the last call.
     pub fn release(&mut self, turn: &mut Turn) {
         self.release_durable(turn);
         while self.end_epoch(turn) {

@@ -133,7 +133,7 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// Removes and returns the reads of one answered request whose index has been applied.
+    /// Removes and returns the reads of one answered request, once the index in its answer has been applied.
     pub(super) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
         if self.answered.is_empty() {

@@ -144,7 +144,7 @@ impl Replica {
         }
     }
 
-    /// Turns the reads that have waited since before `time` into leader reads.
+    /// Falls back to leader reads for all reads that have waited since before `time`.
     pub(super) fn give_up_quorum_reads(&mut self, turn: &mut Turn, time: Time) {
         for read in self.quorum_reads.take_older_than(time) {
             self.read(turn, read);

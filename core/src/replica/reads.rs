@@ -1,4 +1,4 @@
-//! Heartbeats, and the linearizable reads at the leader that they confirm (read index).
+//! Heartbeats, and linearizable reads at the leader (read index). Heartbeats confirm these reads.
 //!
 //! A leader picks an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
@@ -87,7 +87,7 @@ impl Reads {
         self.unsent.len() + sent.chain(confirmed).sum::<usize>()
     }
 
-    /// Moves all reads back to the next round, because the leader moves to a new view. That includes confirmed reads:
+    /// Defers all reads to the next round, because the leader moves to a new view. That includes confirmed reads:
     /// the proposal that they wait for may never be committed.
     pub(super) fn confirm_again(&mut self) {
         self.since = self.sent.front().map_or(self.since, |first| first.since);

@@ -399,7 +399,7 @@ impl Replica {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(diverged) if coordinator == self.me => return self.stop_on_divergence(diverged),
-            // A peer's proposal may contradict the log, because it is not a commit. A later view has overtaken its
+            // A peer's proposal is not a commit, so it may contradict the log. Then a later view has overtaken its
             // sender, and this replica has fetched the batch that the later view committed.
             Err(_) => return turn.ignore(Ignored::OldView),
         };

@@ -9,10 +9,12 @@
 //! slowest: the quorum, the processor or this disk.
 //!
 //! # One copy in the log
-//! A repeated write that is queued or proposed already is not queued again: the new attempt replaces the old one, whose
-//! outcome is then unknown. A large write that was executed already is proposed without its payload, to fetch the reply
-//! from its session. That is safe because a session never treats an executed sequence number as new. Both measures only
-//! save bytes: sessions alone make a write take effect once.
+//! If a repeated write is already queued or proposed, it is not queued again: the new attempt replaces the old one,
+//! whose outcome is then unknown.
+//!
+//! A large write that was executed already is proposed without its payload, to fetch the reply from its session. That
+//! is safe because a session never treats an executed sequence number as new. Both measures only save bytes:
+//! sessions alone make a write take effect once.
 
 use super::{
     admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse},

@@ -18,9 +18,9 @@
 //!
 //! A snapshot does not contain its batches, so a leader cannot tell whether they are its own proposals. It stops
 //! leading before it learns anything from a snapshot (H1), and accepts a snapshot only after a proposal in that range
-//! has timed out. For a candidate, installing is one more way to learn the commit index. A member that promises no
-//! longer reports what it accepted up to its compaction point, so the candidate must learn every committed index up to
-//! that point (H6).
+//! has timed out. For a candidate, installing is one more way to learn the commit index. A member's promise omits
+//! what the member accepted up to its compaction point, so the candidate must learn every committed index up to that
+//! point (H6).
 //!
 //! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether it carries the
 //! committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an answer
@@ -400,7 +400,7 @@ impl Replica {
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
     }
 
-    /// Whether a transfer is still in progress, given that its last block was requested at `at`.
+    /// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
     fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
         let timeout = Span(self.options.election_timeout.0.saturating_mul(2));
         at.is_some_and(|at| now.since(at) < timeout)

@@ -13,19 +13,21 @@
 //! promises carry only a digest.
 //!
 //! # Why it is live
-//! A member *misses* its leader if it believes that the leader has failed. A pre-vote changes no state. It leads to a
-//! candidacy only if two conditions hold. First, the repliers that also miss their leader contain a phase 1 quorum, so
-//! a partly connected node cannot depose a healthy leader. Second, the repliers as a whole contain a phase 2 quorum, so
-//! a node that could not commit anything does not become the leader. If a leader learns of a higher promise while a
-//! phase 2 quorum still follows it, it moves to a view above that promise, at most once per election timeout. So a
-//! stale `Prepare` never deposes a leader, and a replica that is stuck on a high promise can rejoin (H16).
+//! A member counts its leader as *missing* if it believes that the leader has failed. A pre-vote changes no state. It
+//! leads to a candidacy only if two conditions hold. First, the repliers that also count their leader as missing
+//! contain a phase 1 quorum, so a partly connected node cannot depose a healthy leader. Second, the repliers as a whole
+//! contain a phase 2 quorum, so a node that could not commit anything does not become the leader.
+//!
+//! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
+//! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
+//! on a high promise can rejoin (H16).
 //!
 //! # When a link breaks
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader stays as
-//! long as no phase 1 quorum misses it, and a follower that hears from it again resumes following it.
+//! long as no phase 1 quorum counts it as missing, and a follower that hears from it again resumes following it.
 //!
 //! # When a leader cannot commit
 //! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no writes.
@@ -40,10 +42,10 @@
 //! does. It is harmless from any sender and at any rate:
 //! - A follower acts on it only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If it knows no
 //!   leader, an election timeout must have passed since its last promise, so that a running candidate is left alone.
-//! - The pre-vote needs a phase 1 quorum that misses its leader, like every pre-vote. A member that heard the leader
-//!   recently does not miss it, unless that member too got a suggestion while the leader was silent. So even many
-//!   clients cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the
-//!   random part of the election timeout, or most of the whole timeout if clients try all members.
+//! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
+//!   does not, unless that member too got a suggestion while the leader was silent. So even many clients cannot depose
+//!   a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random part of the
+//!   election timeout, or most of the whole timeout if clients try all members.
 //! - Only a follower acts on it, and it then stays a pre-candidate until it hears a leader or its own timer fires. So
 //!   each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
 //! - It does not touch the election timer and does not overrule a lease. Clients are still referred to the last known
@@ -93,7 +95,7 @@ const STALL_TIMEOUTS: u64 = 2;
 #[derive(Clone, Debug)]
 pub(super) struct PreCandidate {
     view: View,
-    /// Members that miss their leader too, including this node.
+    /// Members that count their leader as missing, including this node.
     missing: NodeSet,
     /// Members that replied, including this node.
     replied: NodeSet,
@@ -161,7 +163,7 @@ impl Replica {
             return;
         }
         if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
-            // Skip one round: this node would have to catch up before it leads, and another member may lag less.
+            // Skip one election: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
         // With a stalled disk this node could not make its view durable. Without its state it could not execute

@@ -34,9 +34,9 @@ pub struct Slot {
 pub struct ResentCopies(Vec<(NodeId, u32)>);
 
 impl ResentCopies {
-    /// Whether to send the batch to `peer`, which answered retransmission number `attempt` with `Missing`. The batch is
-    /// not sent if that retransmission was sent before the last copy, which may still arrive. `resent` is the number of
-    /// retransmissions so far.
+    /// Whether to send the batch to `peer`, which answered retransmission number `attempt` with `Missing`. Returns
+    /// false if a copy of the batch was sent after that retransmission, because the copy may still arrive. `resent` is
+    /// the number of retransmissions so far.
     pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
         if self.0.iter().any(|(to, after)| *to == peer && attempt <= *after) {
             return false;

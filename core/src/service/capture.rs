@@ -1,5 +1,5 @@
-//! Copy-on-write capture of an ordered map: it returns the map as it was at one moment, key by key, while the map
-//! changes.
+//! Copy-on-write capture of an ordered map: it returns the map as it was at one moment, key by key, while the live map
+//! keeps changing.
 //!
 //! Keys are returned in order. If a key changes before it has been returned, its original value is saved here first.
 //! There is no cost while no capture is running. During a capture, each change costs one look-up, and memory is needed

@@ -11,9 +11,9 @@
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another.
 //!
-//! A received stream may come from a damaged disk or a faulty peer. A part is processed only once all the bytes that
-//! its length field announces have arrived, and the state is used only if its hash is the expected one. Every part
-//! contributes to that hash, except for the configurations of later epochs, which the checksum of the snapshot covers.
+//! A received stream may come from a damaged disk or a faulty peer. A part is processed only once it is complete, and
+//! the state is used only if its hash is the expected one. Every part contributes to that hash, except for the
+//! configurations of later epochs. Those are covered by the snapshot's checksum.
 
 use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
@@ -27,12 +27,12 @@ use crate::{
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of keys visited in one step. Keys created after the snapshot started are skipped, which also takes
-/// time.
+/// Maximum number of keys visited in one step. Keys created after the snapshot started count too, because skipping
+/// them takes time.
 const KEYS_PER_STEP_MAX: usize = 1024;
 /// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
-/// Maximum bytes of one part. The largest are a key with its value, and the reply of a session.
+/// Maximum bytes of one part. The largest parts hold a key with its value, or a session's cached reply.
 pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
 
 /// The first part of a snapshot.
@@ -239,8 +239,8 @@ impl<S: Service> Restorer<S> {
         self.finish(index, state_hash).map(|(machine, _)| machine)
     }
 
-    /// Returns the restored state, and the configurations at its index, if it is complete and has the expected index
-    /// and hash.
+    /// Returns the restored state and the configurations at its index. Fails unless the state is complete and has the
+    /// expected index and hash.
     pub fn finish(self, index: Index, state_hash: u64) -> Result<(Machine<S>, ConfigurationHistory), SnapshotError> {
         let is_expected = self.machine.applied() == index && self.machine.state_hash() == state_hash;
         let history = self.history.filter(|_| is_expected && self.stream.is_empty());

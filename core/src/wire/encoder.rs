@@ -95,7 +95,7 @@ impl Encoder {
         let header_len = self.scratch.len() - HEAD_LEN;
         Head::check_lengths::<M>(header_len, payload_len, M::FRAME_MAX)?;
 
-        // A contiguous frame is hashed in a single call.
+        // Small payloads are copied in first, so that a contiguous frame can be hashed in a single call.
         let mut payloads = payloads.iter().peekable();
         while let Some(payload) = payloads.next_if(|payload| payload.len() <= COPIED_PAYLOAD_MAX) {
             self.scratch.extend_from_slice(payload);

@@ -73,7 +73,7 @@ pub enum FrameError {
     PayloadTrailing { bytes: usize },
     /// A payload that must be a batch does not decode as one.
     Batch,
-    /// The head of a piece of bulk data has an unknown flag or a length over the limit, or it comes before `Hello`.
+    /// A piece of bulk data comes before `Hello`, or its head has an unknown flag or a length over the limit.
     Piece,
     /// The input ends within the frame.
     Truncated,
@@ -230,7 +230,7 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 }
 
 /// Reassembles messages from the bytes of one link. It holds at most one unfinished frame, so its memory is bounded by
-/// the limit. The driver decides how many messages may be queued after decoding, and keeps the bytes that
+/// the frame size limit. The driver decides how many decoded messages may be queued. It also keeps the bytes that
 /// [`FrameReader::read`] does not consume.
 ///
 /// ```

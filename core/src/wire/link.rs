@@ -48,7 +48,7 @@ pub struct Outbox<T> {
     offset: usize,
     queued_bytes: usize,
     window: SendWindow,
-    /// Bytes sent since the last piece that asked for an ack, and when that piece was sent.
+    /// Bytes sent since the last ack request, and the time of that request.
     bytes_since_ack_request: u64,
     ack_requested_at: Time,
     ack_requests: u64,
@@ -157,8 +157,8 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece that has at least one of these flags set has fully arrived. The driver sends [`PIECE_ACK`] if the piece
-    /// asks for an ack.
+    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends [`PIECE_ACK`] if the
+    /// piece asks for an ack.
     Piece {
         wants_ack: bool,
         has_backlog: bool,

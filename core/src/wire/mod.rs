@@ -15,7 +15,7 @@
 //!              payload area: the payloads in the order of the message's fields
 //! ```
 //!
-//! The head is used only after its checksum is verified, and nothing is allocated until its lengths are within the
+//! The head is used only after its checksum is verified, and nothing is allocated unless its lengths are within the
 //! reader's limits. Even then memory grows only with bytes that have arrived, so announcing a large frame costs the
 //! receiver nothing. Payloads are never encoded and never copied again: received payloads are slices of one buffer, and
 //! sent payloads are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.

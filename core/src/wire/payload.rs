@@ -1,5 +1,5 @@
-//! Separates payloads from the headers of messages. The types in [`crate::message`] are generic: in memory they hold a
-//! batch or bytes, in a frame's header only its length.
+//! Separates payloads from the headers of messages. The types in [`crate::message`] are generic: in memory they hold
+//! the payload (a batch or bytes), and in a frame's header only the payload's length.
 
 use super::frame::{FrameError, Kind};
 use crate::{
@@ -26,7 +26,7 @@ pub trait Framed: Sized {
     /// Builds the header, and passes each payload to `payload` in order.
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header;
 
-    /// Builds the message. `payload` returns the next bytes of the given length.
+    /// Builds the message. `payload` is called with each payload's length, and returns its bytes.
     fn from_header(
         header: &Self::Header,
         payload: &mut dyn FnMut(usize) -> Result<Bytes, FrameError>,

@@ -105,7 +105,7 @@ fn messages_round_trip_with_any_fragmentation() {
     check_round_trip(&responses());
 }
 
-/// Applies every small corruption to each frame. Frames over 20 KB would take too long.
+/// Applies every small corruption to each frame. Frames over 20 KB are skipped, as they would take too long.
 fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);

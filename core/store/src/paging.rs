@@ -28,7 +28,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
 }
 
-/// Whether the result of any range among these operations stops short of the range's limit because the reply is full.
+/// Whether a full reply cut any of these operations' ranges short, before the range reached its own limit.
 /// This happens only in read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|pair| match pair {

@@ -28,8 +28,8 @@ use iosdb_core::{LeaseId, Revision, Span};
 pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_KEYS_MAX: usize = 100_000;
-/// Maximum bytes of watch events that the deletions of one revision may cause. So a watch that does not ask for
-/// previous entries gets each revision in one message: the events of writes are bounded by the length of their request.
+/// Maximum bytes of watch events that the deletions of one revision may cause. The events of writes are bounded
+/// by the length of their request. So a watch without previous entries gets each revision in one message.
 /// The size of previous entries is unbounded, so a watch that includes them may get a revision in several messages.
 pub(super) const DELETION_EVENT_BYTES_MAX: usize = 16 << 20;
 
@@ -42,7 +42,7 @@ pub struct Metadata {
     pub modified: Revision,
     /// Number of writes since it was created.
     pub version: u64,
-    /// The lease that deletes the key when it ends, or [`LeaseId::NONE`].
+    /// The key's lease, or [`LeaseId::NONE`]. The key is deleted when the lease ends.
     pub lease: LeaseId,
 }
 

@@ -73,7 +73,7 @@ pub struct Page {
     pub next: Bytes,
 }
 
-/// Parses a line, with or without its line end, into a request, and returns whether it is read-only.
+/// Parses a line into a request, and also returns whether the request is read-only. The line end is optional.
 pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line);
@@ -82,8 +82,8 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Parses one command into a request, and returns whether it is read-only. Its words are already separate and may
-/// contain any bytes. None of them is an option.
+/// Parses one command into a request, and also returns whether the request is read-only. The words may contain any
+/// bytes, and none is treated as an option.
 pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     let words: Vec<Word<'_>> = words.iter().map(|word| Word { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
     let mut request = Vec::new();
@@ -102,8 +102,8 @@ fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
     Ok((access, Bytes::from(request)))
 }
 
-/// Formats the reply to a request as text for users. A refusal, and a result that did not fit into the reply, are
-/// returned as an error. In the second case, the request's writes have taken effect.
+/// Formats the reply to a request as text for users. Returns an error if the request was refused, or if a result
+/// did not fit into the reply. In the second case, the request's writes have taken effect.
 pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,

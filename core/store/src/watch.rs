@@ -33,7 +33,7 @@ pub struct Watch<'a> {
     pub no_puts: bool,
     /// Leave out deletions.
     pub no_deletes: bool,
-    /// Keep watching a member even if it is partitioned from the leader, so its events may lag.
+    /// Keep the watch on a member even if that member is partitioned from the leader. Events may then lag.
     pub stale: bool,
 }
 

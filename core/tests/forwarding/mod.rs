@@ -1,5 +1,5 @@
-//! Tests a forwarded write whose message arrives twice. Its refusal is final, because the leader rejects the second
-//! copy.
+//! Tests a forwarded write whose message arrives twice. Once refused, the write is never executed, because the leader
+//! rejects the duplicate.
 
 use bytes::Bytes;
 use iosdb_core::{

@@ -43,7 +43,7 @@ impl DerefMut for Cluster {
     }
 }
 
-/// The outputs of the nodes as text, and the state that the client and the checks derive from them.
+/// The outputs of the nodes as text, and the state derived from those outputs for the client and the checks.
 #[derive(Default)]
 pub struct Transcript {
     pub ledger: Ledger,
@@ -161,7 +161,7 @@ impl Cluster {
         self.replace_disk(id, actions);
     }
 
-    /// Starts a node on the content of its disk.
+    /// Starts a node from the contents of its disk.
     pub fn start(&mut self, id: NodeId) -> Result<(), String> {
         if self.is_up(id) {
             return Err(format!("{id} is up"));
@@ -190,7 +190,7 @@ impl Cluster {
         self.ram.step(id, input(self.client));
     }
 
-    /// Completes an operation of a disk that the script controls. Returns false if none was in progress.
+    /// Completes the oldest operation of a script-controlled disk. Returns false if no operation was in progress.
     pub fn sync(&mut self, id: NodeId, failure: Option<DiskError>) -> bool {
         let Ok(member) = self.member(id) else { return false };
         let completion = match failure {

@@ -1,4 +1,4 @@
-//! A disk behind a page cache, whose content can be damaged.
+//! A simulated disk with a page cache. Scripts can damage the disk's content.
 
 use iosdb_core::{
     DiskAction, DiskError, DiskResult, FileId, Index, InstantDisk, RamDisk, ReadDisk,
@@ -101,7 +101,7 @@ impl Disk {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,
             _ => false,
         };
-        // Commit index records have slots too, but no batch.
+        // Skips slots with a zero digest: they belong to commit index records, which have no batch.
         let is_slot =
             |fact: &Fact| matches!(fact, Fact::Slot { index: found, digest, .. } if *found == index && digest.0 != 0);
         match part {

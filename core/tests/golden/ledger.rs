@@ -9,7 +9,7 @@ pub struct Ledger {
     /// The text of each request, by its encoding.
     request_lines: BTreeMap<Vec<u8>, String>,
     batch_names: BTreeMap<Digest, String>,
-    /// The cluster's id. It is a hash of the bootstrap data, which scripts should not depend on.
+    /// The cluster's id. Scripts should not depend on its value, which is a hash of the bootstrap data.
     cluster: Option<ClusterId>,
     proposed: BTreeMap<(View, Index), Digest>,
     chosen: BTreeMap<Index, (Digest, NodeId)>,

@@ -6,8 +6,8 @@
 //! --test nodes` rewrites them; read every changed line before you commit it.
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks are not
-//! affected by such rewriting: `expect` states a fact, and [`ledger`] verifies in every script that no index gets two
-//! different batches proposed in one view, or two different batches chosen.
+//! affected by such rewriting: `expect` states a fact, and [`ledger`] verifies in every script that each index has at
+//! most one proposed batch per view, and at most one chosen batch.
 
 mod backup;
 mod cluster;

@@ -4,8 +4,8 @@ use super::*;
 use iosdb_core::{Addresses, Index, ReadDisk, Sequence, message::Body};
 use iosdb_store::Operation;
 
-/// The text form of a data directory that has a snapshot, configuration changes before and after it, and the keys
-/// that the tests expect.
+/// The text form of a new data directory. It contains a snapshot, configuration changes before and after the snapshot,
+/// and the keys that the tests expect.
 pub fn directory(level: u32) -> String {
     let mut cluster = cluster(None);
     restart(&mut cluster, level).unwrap();

@@ -20,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Largest message from a client. As in etcd, this is 1.5 MiB for the request, plus some room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
-/// Maximum received bytes buffered while the library pauses reading. `hyper` pauses until a request is answered, and
-/// `h2` until the client has read the answer to a ping.
+/// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` stops reading until a
+/// request is answered, and `h2` until the client has read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Maximum bytes buffered for the socket. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
@@ -65,7 +65,7 @@ pub(crate) enum Event {
     Cancel {
         stream: u32,
     },
-    /// The transport has consumed bytes of the call's replies.
+    /// The transport has taken this many bytes of the call's queued replies.
     ReplyConsumed {
         stream: u32,
         bytes: usize,
@@ -101,8 +101,8 @@ pub(crate) trait Protocol {
     /// When the connection times out if the client stays inactive.
     fn deadline(&self) -> Option<Time>;
 
-    /// Whether the head of a request has arrived. In HTTP/2 the preface is enough: a gRPC channel may be idle after it
-    /// connects.
+    /// Whether the headers of a request have arrived. In HTTP/2 the connection preface is enough, because a gRPC
+    /// channel may stay idle after it connects.
     fn is_identified(&self) -> bool;
 
     /// Bytes held for this connection.

@@ -1,5 +1,5 @@
-//! The version of etcd that a member reports. Clients enable features by this version, and some refuse old ones:
-//! Kubernetes asks for the progress of watches only from 3.5.13 on, and `kubeadm` 1.34 requires 3.5.24.
+//! The version of etcd that a member reports. Clients enable features depending on this version, and some refuse old
+//! versions: Kubernetes asks for the progress of watches only from 3.5.13 on, and `kubeadm` 1.34 requires 3.5.24.
 
 use std::{fmt, str::FromStr};
 
@@ -11,7 +11,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The first release of this minor version, which etcd reports as the version of the cluster and of its storage.
+    /// This version with the patch number 0. etcd reports that as its cluster version and its storage version.
     pub fn cluster_version(self) -> Self {
         Self { patch: 0, ..self }
     }

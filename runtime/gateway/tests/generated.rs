@@ -1,4 +1,5 @@
-//! Checks that the committed messages match the definitions in `proto`, so that builds need no protobuf compiler.
+//! Checks that the generated message types match the definitions in `proto`. The generated code is checked in, so that
+//! builds need no protobuf compiler.
 
 use std::{fs, path::Path};
 

@@ -1,8 +1,8 @@
 //! The only code in the project that reads a clock.
 //!
 //! The core needs a strictly monotonic clock: two readings are never equal, so comparing times tells whether one event
-//! came after another. `CLOCK_BOOTTIME` continues while a machine is suspended, as leases and expiry require. Systems
-//! without it use `CLOCK_MONOTONIC`.
+//! came after another. Leases and expiry also need a clock that keeps running while the machine is suspended, as
+//! `CLOCK_BOOTTIME` does. Systems without it use `CLOCK_MONOTONIC`.
 
 use iosdb_core::{Span, Time};
 use rustix::time::{ClockId, clock_gettime};

@@ -6,7 +6,7 @@
 //! call returns.
 //!
 //! This needs Linux 6.1 or later, and many containers forbid it. So it is optional: after a batch, each connection
-//! still runs its ordinary read or write code, which starts with the result of the batched transfer if there was one.
+//! still runs its ordinary read or write code. That code first handles the result of the batched transfer, if any.
 
 #![expect(unsafe_code, reason = "the kernel gets pointers to buffers and uses them until it reports completion")]
 
@@ -22,8 +22,8 @@ use std::{
 pub const BATCH_MIN: usize = 6;
 /// Maximum number of transfers in a batch.
 pub const BATCH_MAX: usize = 256;
-/// Maximum bytes received on one connection in a batch. It is an odd number of cache lines, so that the buffers of many
-/// connections do not map to the same cache sets, as they would with a power of two.
+/// Maximum bytes received on one connection in a batch. It is an odd number of cache lines: with a power of two, the
+/// buffers of many connections would map to the same cache sets.
 const RECEIVE_MAX: usize = 17 * 64;
 
 /// A batch of transfers on different connections. A connection may appear only once: otherwise its data would be sent
@@ -47,7 +47,7 @@ pub struct BatchRead<'b> {
 }
 
 thread_local! {
-    /// One ring for each thread, which stays until the thread ends. Closing it earlier would interrupt the thread's
+    /// Each thread has one ring, and keeps it until the thread ends. Closing it earlier would interrupt the thread's
     /// next blocking system call, which may belong to other code.
     static RING: RefCell<Ring> = const { RefCell::new(Ring::Unused) };
 }
@@ -234,7 +234,7 @@ mod tests {
         for (index, piece) in pieces.iter().enumerate() {
             let Some(BatchRead { result, buffer }) = batch.received(index) else { return assert!(is_refused()) };
             match result {
-                // The other end of the replaced socket is closed too.
+                // The replacement socket has no peer either, so it reads the end of the stream.
                 Ok(0) => assert_eq!(index, broken),
                 Ok(length) => assert_eq!(buffer[..length], piece[..piece.len().min(RECEIVE_MAX)], "{index}"),
                 Err(error) => assert_eq!((index, error.kind()), (silent, io::ErrorKind::WouldBlock)),
@@ -268,7 +268,7 @@ mod tests {
         let mut batch = IoBatch::with_min(BATCH_MIN);
         batch.receive(pairs.iter().map(|(here, _)| Some(here.as_fd())));
         drop(batch);
-        // Only reads with a timeout report interruptions.
+        // The timeout is needed because a read without one would not report an interruption.
         pairs[0].0.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         assert_eq!(pairs[0].0.read(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }

@@ -1,5 +1,5 @@
-//! Listening sockets. They are bound early, so that a port in use is reported at once, and start to listen late, so
-//! that a port accepts connections only when it can answer them.
+//! Listening sockets. They are bound early, so that a port in use is reported at once. They start to listen late, so
+//! that connections are accepted only when the member can answer them.
 //!
 //! An orchestrator might publish a member's own name, or configure its address, only after the process has started. So
 //! binding waits until the name resolves and the address exists.
@@ -97,7 +97,7 @@ impl BoundSocket {
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
-    /// The kind of clients, for log messages.
+    /// Who the socket is for, such as "peers". Used in log messages.
     kind: &'static str,
     certificates: Option<Certificates>,
     /// When to accept next; `None` if no connection is waiting.
@@ -106,7 +106,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a socket to `name`, a `host:port`. `kind` says who the socket is for, in messages. Waits while the
+    /// Binds a socket to `name`, a `host:port`. Messages use `kind` to say who the socket is for. Waits while the
     /// name cannot be resolved, or resolves to an address that this machine does not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {

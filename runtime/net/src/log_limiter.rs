@@ -1,8 +1,8 @@
 //! A rate limit for log lines about events that may happen thousands of times a second, such as refused connections.
 //!
-//! The first events are all logged. After that, one event is logged per interval, and the interval doubles up to an
-//! hour. Each line says how many events were suppressed before it. After [`RESET_AFTER`] without an event the limit
-//! resets.
+//! All events of an initial burst are logged. After that, one event is logged per interval, and the interval doubles
+//! up to an hour. Each line says how many events were suppressed before it. After [`RESET_AFTER`] without an event the
+//! limit resets.
 
 use iosdb_core::{Span, Time};
 
@@ -32,8 +32,8 @@ impl LogLimiter {
         Self { burst, ..Self::default() }
     }
 
-    /// Records an event. Returns `Some(suppressed)` if it should be logged now, with the number of events suppressed
-    /// since the last logged one.
+    /// Records an event. If it should be logged now, returns the number of events suppressed since the last logged
+    /// one. Otherwise returns `None`.
     pub fn record(&mut self, now: Time) -> Option<u64> {
         if now.since(self.last_event_at) >= RESET_AFTER {
             (self.logged_count, self.suppress_until) = (0, Time::ZERO);

@@ -1,8 +1,8 @@
 //! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they are sent
 //! with few system calls.
 //!
-//! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a call would block, or a
-//! read does not fill its buffer.
+//! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call would
+//! block, or a read does not fill its buffer.
 
 use crate::{io_uring::BatchRead, tls::Session};
 use bytes::{Bytes, BytesMut};
@@ -21,9 +21,9 @@ use std::{
 
 /// Maximum number of pieces in one vectored write.
 const IOVECS_MAX: usize = 64;
-/// Pieces up to this size are copied into one buffer, which is cheaper than one entry each in a vectored write.
+/// Pieces up to this size are copied into one buffer, which is cheaper than an `iovec` for each piece.
 const COALESCE_MAX: usize = 1 << 10;
-/// Largest buffer for small pieces that is kept after all data is sent.
+/// Once all data is sent, the buffer for small pieces is freed if its capacity exceeds this.
 const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
 const READ_PER_TURN_MAX: usize = 256 << 10;
@@ -39,9 +39,9 @@ pub struct Pipe {
     /// The peer has closed its sending direction. Earlier data may still be unread.
     has_ended: bool,
     queue: VecDeque<Bytes>,
-    /// Small pieces, which follow those in `queue`.
+    /// Small pieces, copied into one buffer. They are sent after the pieces in `queue`.
     coalesced: BytesMut,
-    /// Bytes in both queues.
+    /// Total bytes in `queue` and `coalesced`.
     queued_bytes: usize,
 }
 
@@ -179,7 +179,7 @@ impl Pipe {
         match result {
             Ok(0) => return Err(PipeError::Closed),
             Ok(read) => {
-                // New data, or the end of the stream, will cause another event.
+                // A short read has drained the socket. New data, or the end of the stream, will cause another event.
                 self.is_readable = self.has_ended || read == capacity;
                 return Ok(Some(read));
             }
@@ -352,8 +352,8 @@ impl Pipe {
             }
             return;
         }
-        // Once partly consumed, the buffer of small pieces no longer reports its full capacity, so it is moved to the
-        // queue and dropped once sent.
+        // A partly consumed `coalesced` would under-report its capacity, and so escape `RETAINED_MAX`. Therefore it
+        // moves to the queue, where it is freed once sent.
         self.enqueue_coalesced();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {

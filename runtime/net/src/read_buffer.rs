@@ -1,4 +1,4 @@
-//! The buffer that all connections of one kind share for reading.
+//! A read buffer that many connections share.
 
 use iosdb_core::wire::SmallPayloads;
 

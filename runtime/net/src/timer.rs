@@ -1,9 +1,11 @@
 //! A timer that ends a poll at a deadline with more precision than the poll's own timeout (`timerfd` on Linux).
 //!
-//! The timeout of a poll is rounded up to whole milliseconds, and a millisecond exceeds both a request's latency and
-//! the adaptive batching delay. That timeout also makes the system set a timer for every wait, and cancel it when
-//! something else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. As a
-//! result it can fire before the current deadline, and is then set again for the next wait.
+//! The poll's own timeout has two drawbacks:
+//! - It is rounded up to whole milliseconds, which is longer than a request's latency or the adaptive batching delay.
+//! - The kernel sets a timer for every wait, and nearly always has to cancel it because an event comes first.
+//!
+//! This timer instead stays set across waits until it fires. So it can fire before the current deadline, and is then
+//! set again for the next wait.
 
 use crate::clock::until;
 use iosdb_core::Time;
@@ -15,7 +17,7 @@ use std::{io, time::Duration};
 pub struct Timer {
     #[cfg(target_os = "linux")]
     timer: std::os::fd::OwnedFd,
-    /// When it will fire; zero if it is not set.
+    /// When the timer will fire; zero if it is not set.
     fires_at: Time,
 }
 
@@ -132,7 +134,7 @@ mod tests {
         }
         poll.poll(&mut events, None).unwrap();
         assert!(!events.is_empty(), "the timer fires before the last deadline");
-        // A timer that has fired is set again, regardless of the current time.
+        // After firing, the timer is set again, even though `now` is still before the old deadline.
         timer.fired();
         assert_eq!((timer.timeout(now, Some(later)), timer.fires_at), (None, later));
     }

@@ -21,8 +21,8 @@ pub(super) enum Protocol {
     /// Sending the final output, then waiting for the client to close. If this side closed the connection first, data
     /// still in transit from the client would cause a TCP reset, which discards the output.
     Closing {
-        /// The sending direction is closed. Each shutdown raises a poll event, so repeating it would keep the loop
-        /// busy.
+        /// The sending direction is closed. It is closed only once, because each `shutdown` call raises a poll event,
+        /// which would keep the loop busy.
         is_shut_down: bool,
     },
 }
@@ -31,7 +31,7 @@ pub(super) struct Connection {
     pub(super) pipe: Pipe,
     pub(super) protocol: Protocol,
     pub(super) address: SocketAddr,
-    /// The address, the common name in the client's verified certificate, and the program that the client reports.
+    /// Who the client is: its address, the common name in its verified certificate, and its self-reported program.
     pub(super) caller: Caller,
     /// The scope of the listener that accepted the connection.
     pub(super) listener_scope: Scope,
@@ -45,8 +45,9 @@ pub(super) struct Connection {
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
-    /// Whether the connection is listed in `Clients::readable`. The next field says the same for `Clients::unsent`.
+    /// Whether the connection is listed in `Clients::readable`.
     pub(super) is_in_read_queue: bool,
+    /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
     /// The bytes charged to the memory budget for this connection, and how many of them count toward the limit for
     /// unidentified connections.

@@ -8,8 +8,8 @@
 //! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
 //! methods in this file are the interface for the event loop, and exchange only [seam](crate::seam) types with it.
 //!
-//! Peers are served first in every loop iteration. To keep iterations short, each iteration accepts, [reads](receive)
-//! and closes a limited number of clients.
+//! Peers are served first in every loop iteration. To keep iterations short, each one limits how many connections it
+//! accepts or closes, and how much it [reads](receive).
 
 mod connection;
 mod deadlines;
@@ -123,7 +123,7 @@ impl Clients {
         listeners.chain(others).flatten().min()
     }
 
-    /// Whether [`Clients::serve`] has work to do, and how much of the status it needs for that.
+    /// Whether [`Clients::serve`] has work to do, and how detailed a node status it needs for that.
     pub(crate) fn needs_status(&self, now: Time) -> Option<Detail> {
         if self.router.needs_diagnostics() {
             return Some(Detail::Diagnostics);
@@ -182,7 +182,7 @@ impl Clients {
         self.gateway.stop(now);
     }
 
-    /// Number of connections that the next [`Clients::flush`] sends on, not counting those of the gateway.
+    /// Number of connections with output for the next [`Clients::flush`]. Output still in the gateway is not counted.
     pub(crate) fn unsent_count(&self) -> usize {
         self.unsent.len()
     }

@@ -28,7 +28,7 @@ pub(super) struct Native {
     pub(super) is_known_to_node: bool,
     /// The node has been told that this connection is under backpressure.
     is_backpressure_reported: bool,
-    /// When the current uninterrupted flow of request data began, or when the client last got a progress report.
+    /// When the current upload of request data began. It is reset whenever the client gets a progress report.
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
@@ -85,8 +85,8 @@ impl Native {
     ) {
         if self.is_known_to_node && self.is_backpressure_reported != is_full {
             self.is_backpressure_reported = is_full;
-            // Insert before all requests, so that the node answers no more of them, but after earlier flow inputs, to
-            // keep those in order.
+            // This input goes before all queued requests, so that the node stops answering them at once. It goes after
+            // earlier `FlowControl` inputs, to keep those in order.
             let position = inputs.iter().take_while(|input| matches!(input, Input::FlowControl { .. })).count();
             inputs.insert(position, Input::FlowControl { connection, open: !is_full });
         }
@@ -98,8 +98,8 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. An inquiry about a pending request counts as a status request, because the
-/// client would mistake a refused inquiry for the refusal of a later attempt.
+/// Whether a request only asks for status. An inquiry about a pending request counts too: if it were refused,
+/// the client would conclude that a later attempt of the request itself was refused.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
@@ -107,8 +107,8 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
-/// The refusal to send instead of a read response that exceeds the frame limit. An executed write can no
-/// longer be refused: its client reports an unknown outcome.
+/// The refusal to send instead of a read response that exceeds the frame limit. There is none for a write: it was
+/// already executed, so its client gets no response and reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {
         (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {

@@ -13,7 +13,7 @@ use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
 
-/// Maximum bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
+/// Maximum bytes read from all clients in one loop iteration. The last read or io_uring batch may overshoot it.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration: many connections may have been opened at the same time.
 const DEADLINES_PER_TURN: usize = 64;
@@ -73,8 +73,8 @@ impl Clients {
             }
             remaining -= batch_size;
         }
-        // Connections that were reached after the read budget ran out, and still have data, go first in the next
-        // iteration.
+        // The deferred connections still have data, because the budget ran out before their read. They go first in the
+        // next iteration.
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
@@ -154,7 +154,8 @@ impl Clients {
             Ok::<(), StreamError>(())
         };
         let Connection { pipe, protocol, caller, active_at, .. } = connection;
-        // While output is queued, only sending counts as progress, or a client that never reads would never time out.
+        // While an HTTP connection has queued output, received data does not count as progress. Otherwise a client that
+        // never reads could avoid its timeout.
         let is_progress = match protocol {
             Protocol::Closing { .. } => false,
             Protocol::Http { .. } => pipe.queued() == 0,

@@ -49,8 +49,8 @@ impl Clients {
         mark_unsent(&mut self.unsent, to, connection);
     }
 
-    /// Sends as much as the sockets accept. Inputs for the node about backpressure and closed connections go to
-    /// `inputs`.
+    /// Sends as much as the sockets accept. Appends to `inputs` what the node must learn about backpressure and closed
+    /// connections.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         for (id, why) in self.gateway.take_closed() {
             let Some(connection) = self.table.get_mut(id) else { continue };
@@ -106,7 +106,8 @@ impl Clients {
             Protocol::Native(native) => native.report_backpressure(id, is_full, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
-                // Reading is paused and a call may never finish, so only this check notices that the client is gone.
+                // While reading is paused, no read detects that the client has disconnected, and its call may never
+                // finish. So check for the disconnect here.
                 if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }

@@ -2,10 +2,11 @@
 //! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
-//! none, it is a *surplus* connection: it may ask for status, health and metrics, all other requests are refused as
-//! overloaded, and it is closed soon. So probes and operators are answered under any load. Untrusted hosts might reach
-//! the `metrics` address. It therefore gets only a small share of the limit, and connections beyond that are
-//! surplus. Its connections are also the first to be closed when memory is short.
+//! none, the new connection is *surplus*, and is closed soon. It may ask for status, health and metrics; its other
+//! requests are refused as overloaded. So probes and operators are answered under any load.
+//!
+//! The `metrics` address gets only a small share of the limit, because untrusted hosts might reach it. Connections
+//! beyond that share are surplus. Connections to this address are also the first to be closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
 //! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. The gateway sets the timeouts of HTTP
@@ -79,10 +80,11 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
-    /// An upper bound on the memory, in bytes, that native connections use. The arguments count the connections that
-    /// are silent (`idle`), never complete a request (`unidentified`), or do not read responses (`not_reading`).
+    /// An upper bound on the memory, in bytes, that native connections use. The arguments are numbers of
+    /// connections: `idle` ones are silent, `unidentified` ones never complete a request, and `not_reading` ones do not
+    /// read their responses.
     pub fn memory_bound(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
-        // The budget does not count a connection's own record, nor the buffers that it keeps for the next request.
+        // The budget does not count the `Connection` struct itself, nor the buffers that it keeps for the next request.
         const CONNECTION_BYTES: usize = 16 << 10;
         const RESPONSE_MAX: usize = 2 << 20;
         const ITERATION_BYTES: usize = 32 << 20;
@@ -107,7 +109,7 @@ pub(super) struct Table {
     surplus: VecDeque<ConnectionId>,
     /// Number of connections at the `metrics` address that are not surplus.
     monitoring_count: usize,
-    /// The result of the last search for connections to evict. The one that has been silent longest comes last.
+    /// The idle connections found by the last search. The one that has been silent longest comes last.
     eviction_candidates: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
     /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
@@ -205,7 +207,7 @@ impl Table {
     }
 
     /// Finds the connection that has been idle longest. A native connection is never evicted: it might be silent
-    /// because it waits for a watch or a lock.
+    /// because it waits for a watch event or a lock.
     fn find_longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))

@@ -1,5 +1,5 @@
-//! The conditions in which a member refuses requests or cannot serve, and the conditions that warn of such problems in
-//! advance.
+//! The conditions that a member reports to operators. An error means that the member refuses requests or cannot serve.
+//! A warning announces such a problem in advance.
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
 //! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
@@ -22,12 +22,12 @@ pub(crate) const SLOW_SYNC: Span = Span::millis(25);
 pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// The percentage of a limit above which a warning begins.
 const WARN_PERCENT: u64 = 80;
-/// The limit on unplanned elections in ten minutes. A healthy cluster has an election only after a failure.
+/// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
 const ELECTIONS_MAX: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of its size.
 const DISK_FREE_MIN: u64 = 10 << 30;
-/// The warning begins this many seconds before a certificate expires, or a fifth of the certificate's lifetime before,
-/// if that is shorter.
+/// How many seconds before a certificate expires the warning begins. This period is capped at a fifth of the
+/// certificate's lifetime.
 const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
 
 /// A state of one member that an operator has to know of.

@@ -45,7 +45,8 @@ impl Monitor {
         self.next_check
     }
 
-    /// Logs this condition without waiting for its second check, because it has made the member refuse a request.
+    /// Has this condition logged at once, instead of after two checks. Call it when the condition has made the member
+    /// refuse a request.
     pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
@@ -91,7 +92,7 @@ impl Monitor {
                 continue;
             };
             state.consecutive_checks += 1;
-            // Wait for a second check, because a start or an election causes some conditions for a moment.
+            // Log only after two consecutive checks, because some conditions hold briefly at startup or in an election.
             if state.consecutive_checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
                 continue;
             }

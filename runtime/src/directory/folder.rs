@@ -2,7 +2,7 @@
 //!
 //! A path can lead to a different directory later: after the directory is deleted and created again, or when another
 //! file system is mounted there. A process that used paths would then write into a foreign directory. The handle always
-//! leads to the directory that was locked, even if it is moved, and fails once it is deleted.
+//! leads to the locked directory, even if that directory is moved. Once the directory is deleted, operations fail.
 
 use iosdb_core::FileId;
 use rustix::{

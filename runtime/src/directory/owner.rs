@@ -1,9 +1,9 @@
 //! The user to whom a data directory belongs.
 //!
 //! Files get owner-only permissions, so a service cannot start with files that root has left in its directory.
-//! Therefore root is not allowed to run a member in the directory of another user. Commands that write once, such as a
-//! restore, are allowed for root, and hand their files over to that user. They are allowed because that user might
-//! be unable to run them, for example if it is a systemd dynamic user.
+//! Therefore root is not allowed to run a member in the directory of another user. Root may run one-off commands there,
+//! such as a restore, because the owner might be unable to run them (a systemd dynamic user, for example). These
+//! commands make that user the owner of the files that they write.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
 use rustix::{
@@ -47,7 +47,7 @@ impl Owner {
         Self { user: metadata.uid(), group: metadata.gid() }
     }
 
-    /// Whether the file system gives root's new files to this user anyway, as NFS with `root_squash` does.
+    /// Whether the file system makes this user the owner of files that root creates, as NFS with `root_squash` does.
     fn owns_new_files(self, directory: &Path) -> bool {
         let path = directory.join(format!(".ios-owner-{}", std::process::id()));
         let Ok(file) = File::create_new(&path) else { return false };
@@ -62,14 +62,14 @@ impl Owner {
         }
     }
 
-    /// Changes the owner of the files. Their owner could replace files with symbolic links while this runs. So this
+    /// Changes the owner of the files. The user could replace files with symbolic links meanwhile. So this function
     /// uses directory handles, and touches only the names that a member creates.
     fn change_owner(self, data: &Path) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
         let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
         let (top, names) = list(CWD, data, OFlags::empty())?;
         if names.iter().all(|name| name != LOCK) {
-            // The command has refused the directory before it wrote anything.
+            // Without a lock file there is nothing to change: the command refused the directory and wrote nothing.
             return Ok(());
         }
         let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];

@@ -144,7 +144,8 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
             init_and_open(root.path(), &format!("{length} zeros as {name}"));
         }
     }
-    // Formatting does not overwrite a damaged identity, nor a truncated one after a node has run.
+    // Formatting never overwrites a damaged identity. Once a node has run, it does not overwrite a truncated one
+    // either.
     let root = tempfile::tempdir().unwrap();
     drop(make(root.path()).unwrap());
     fs::write(root.path().join(IDENTITY), [0x5a; 100]).unwrap();

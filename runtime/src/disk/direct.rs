@@ -1,15 +1,15 @@
 //! Direct I/O, which bypasses the page cache (`O_DIRECT`): writes whole blocks from aligned memory.
 //!
-//! The journal appends records where the previous ones ended, usually within a block. So the last block of a group
-//! commit is written again with the next one; its content is kept here for that.
+//! The journal appends records where the previous ones ended, usually within a block. So each group commit rewrites
+//! the last block of the previous group commit. This module keeps that block's content in memory.
 //!
 //! *Why this damages no durable record.* A crash may leave any part of a write undone. A rewritten block contains every
 //! earlier byte unchanged. So wherever the rewrite is torn, between sectors or within one, the old bytes read the same;
 //! only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
 //! rewrites a sector, the sector may become unreadable, together with the old records in it. Recovery recognizes a
-//! damaged record by its id slot, a second copy of its header, and repairs it from peers. But the newest records have
-//! no id slots yet, unless `seal = "eager"`, and recovery treats them as torn. Writes through the page cache have the
-//! same risk, because they rewrite whole pages.
+//! damaged record by its id slot, a second copy of its header, and repairs it from peers. But unless `seal = "eager"`,
+//! the newest records have no id slots yet, so recovery mistakes their damage for a torn write. Writes through the page
+//! cache have the same risk, because they rewrite whole pages.
 
 use crate::directory::Folder;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ pub(super) struct DirectFile {
     /// the page cache instead.
     length: u64,
     buffer: AlignedBuffer,
-    /// Offset and content of the blocks in which the most recent runs of adjacent writes ended, newest last.
+    /// Offset and content of the partly filled blocks at the ends of the most recent writes, newest last.
     partial_blocks: Vec<(u64, [u8; BLOCK_BYTES])>,
 }
 
@@ -56,8 +56,8 @@ impl DirectFile {
         self.partial_blocks.clear();
     }
 
-    /// Writes adjacent pieces. `cached` is the same file opened through the page cache, which usually holds the content
-    /// of the next block: the zeros that the file was created with, or the data that was read when the file was reused.
+    /// Writes adjacent pieces. `cached` is the same file, opened without `O_DIRECT`. It is used to read the rest of a
+    /// partly written block. That block is usually in the page cache, from when the file was zeroed or read for reuse.
     pub(super) fn write_run(&mut self, cached: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first_block, last_block) = (begin - begin % BLOCK_BYTES as u64, end - end % BLOCK_BYTES as u64);

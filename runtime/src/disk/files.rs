@@ -26,9 +26,9 @@ use std::{
 /// [`PIECE_TIME_MAX`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const PIECE_TIME_MAX: Span = Span::millis(25);
-/// The time limit for filling a file with zeros. Zeros make later syncs faster, because those syncs need not change the
-/// file's extents. A slower disk would gain little, and would make the log wait for its next segment. So after this
-/// time the rest of the file is only allocated.
+/// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Written zeros
+/// make later syncs faster, because those syncs need not change the file's extents. But a disk that exceeds this limit
+/// would gain little from them, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 
 /// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
@@ -91,7 +91,7 @@ impl Files {
         })
     }
 
-    /// Performs an operation once. For commands, which report the cause of a failure to the user.
+    /// Performs an operation once. Meant for CLI commands: the error gives the cause of a failure to show the user.
     pub fn try_perform(&self, action: &DiskAction) -> io::Result<()> {
         match self.attempt(action) {
             Ok(DiskResult::Failed(error)) => Err(io::Error::other(error.to_string())),
@@ -166,7 +166,7 @@ impl Files {
         }
     }
 
-    /// Returns `Some` if a failed read should be logged. The log is rate-limited, because peers repeat such reads
+    /// Returns `Some` if a failed read should be logged. Logging is rate-limited, because peers repeat such reads
     /// often.
     fn record_failed_read(&self) -> Option<u64> {
         self.health.state().failed_reads.record(Clock::default().now())
@@ -229,7 +229,7 @@ impl Files {
     /// this is much cheaper than creating a file, although the file is read once. If the operation fails, the file gets
     /// its old name back and the operation can be repeated.
     ///
-    /// A write that ends within a block keeps the rest of that block, which must therefore be readable. So a file with
+    /// A write that ends within a block has to read the rest of that block in order to preserve it. So a file with
     /// an unreadable part is not reused, but replaced by a new one.
     fn reuse(&self, id: FileId, old: FileId, head: &[u8]) -> io::Result<()> {
         self.evict(id);
@@ -282,7 +282,7 @@ impl Files {
         }
     }
 
-    /// Reads data that a peer is missing. An error affects only that peer.
+    /// Reads data to send to a peer that lacks it. An error affects only that peer.
     fn read(&self, id: FileId, offset: u64, length: u64) -> DiskResult {
         let read = || {
             let mut bytes = Vec::new();
@@ -302,7 +302,7 @@ impl Files {
     }
 
     /// Reads a whole file, to check that it is readable. On Linux `io::copy` to `/dev/null` copies nothing to user
-    /// space, which saves processor time for clients.
+    /// space, which leaves more processor time for serving clients.
     fn check_readable(&self, id: FileId) -> io::Result<()> {
         let mut null = File::options().write(true).open("/dev/null")?;
         io::copy(&mut self.folder.file(id, OFlags::RDONLY)?, &mut null).map(drop)

@@ -11,8 +11,8 @@ use std::{
     },
 };
 
-/// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are retried at a
-/// shorter interval than this.
+/// How long a disk is reported as full after an operation failed for lack of space. It is longer than the interval at
+/// which blocked operations are retried.
 const FULL_REPORT_DURATION: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
@@ -55,7 +55,7 @@ impl DiskHealth {
         self.state.lock().expect("nothing that holds this lock panics")
     }
 
-    /// All files that must exist, with the device and inode of those that are open and idle.
+    /// All files that must exist. Each comes with its device and inode if it is open and no thread is using it.
     pub(super) fn files(&self) -> Vec<(FileId, Option<(u64, u64)>)> {
         let state = self.state();
         let inode = |id| state.open_files.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);

@@ -39,7 +39,7 @@ oracles! {
     /// An acceptance is durable before it is acknowledged or counted.
     Durability = "durability",
     /// Everything durable is recovered after a restart and reported in every promise, at least as an entry with
-    /// unknown content. A cluster that is rebuilt from a phase 1 quorum of disks has everything that was chosen.
+    /// unknown content. A cluster rebuilt from the disks of a phase 1 quorum has every chosen batch.
     Recovery = "recovery",
     /// If a batch is chosen in one view, or could still be chosen there, every later view proposes the same batch.
     Agreement = "agreement",
@@ -95,9 +95,9 @@ oracles! {
     Wakeup = "wakeup",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
-    /// Load alone causes no election, and expires no session or lease that its owner refreshes.
+    /// Load alone causes no election. Nor does it expire a session or lease while the owner keeps refreshing it.
     Stability = "stability",
-    /// Under steady overload, the writes that are executed in time use at least half of the bottleneck's capacity.
+    /// Under steady overload, at least half of the bottleneck's capacity goes to writes that are executed in time.
     Goodput = "goodput",
     /// After an overload or a fault, service returns to normal within a small multiple of the time needed to clear the
     /// backlog.
@@ -164,9 +164,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// The part of the text that stays the same when the same defect appears in another run: the sentence without
-    /// members, views, indexes and contents. Empty for an oracle that checks a whole run, so all its violations count
-    /// as the same property.
+    /// The text without members, views, indexes and contents, so that one defect gives the same string in every run.
+    /// Empty for an oracle that checks a whole run, so all its violations count as the same property.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();

@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb_core::Time;
 
-/// The category of a counter. Sweeps report a [`CounterKind::Fault`] that stayed zero as a fault that was never
+/// The category of a counter. If a [`CounterKind::Fault`] counter stays zero, a sweep reports that the fault was never
 /// injected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum CounterKind {

@@ -1,6 +1,6 @@
-//! Runs many seeds on several threads and adds up the results, in a way that does not depend on their order.
+//! Runs many seeds on several threads and adds up the results. The total does not depend on the order of the runs.
 //!
-//! A [`Campaign`] consists only of sums (even its digest is one), so every division of the work among threads, shards
+//! A [`Campaign`] consists only of sums (even its digest is a sum), so every division of the work among threads, shards
 //! or machines gives the same result.
 
 use crate::{
@@ -160,8 +160,8 @@ impl Sweep {
         chunk_starts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
     }
 
-    /// Runs all seeds until `should_stop` returns true. `progress` is called after every run, with true if that run
-    /// failed.
+    /// Runs all seeds, but stops early if `should_stop` returns true. `progress` is called after every run, with true
+    /// if that run failed.
     pub fn run<R: Runner>(
         &self,
         new_runner: RunnerFactory<'_, R>,
@@ -237,7 +237,7 @@ impl Sweep {
     }
 }
 
-/// A failure with its scenario set to expect the violation.
+/// Creates a [`FailedRun`] whose scenario expects the violation.
 pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun {
     FailedRun { seed, scenario: Scenario { expect: Expect::Violation(violation.oracle), ..scenario }, violation }
 }

@@ -1,4 +1,4 @@
-//! Builds the simulator with a planted bug and runs campaigns until they find it.
+//! Builds the simulator with a planted bug and runs campaigns. A campaign runs a range of seeds until one fails.
 
 use super::{Spec, Tree, spec::FAILOVER};
 use crate::{
@@ -83,8 +83,8 @@ impl Bench {
         Self { tree, cargo }
     }
 
-    /// Plants the bug of a spec, builds the simulator, and runs its campaigns. A campaign that hangs is reported as an
-    /// error, like a bug that does not compile, because its result is unknown.
+    /// Plants the bug of a spec, builds the simulator, and runs its campaigns. Returns an error if the result is
+    /// unknown: the code does not compile, or a campaign hangs.
     pub fn run(&self, root: &Path, spec: &Spec) -> Result<Trial, String> {
         self.tree.update(&spec.apply(root)?)?;
         let simulator = self.build()?;

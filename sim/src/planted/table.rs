@@ -85,8 +85,7 @@ pub fn verdict(trial: &Trial) -> String {
     format!("{}: {} ({seeds} seeds, {seconds:.2} s{shrunk})", trial.spec.name, caught(trial))
 }
 
-/// The whole page: a row for each trial, and the rows of other bugs from the previous page `old_page`, provided that
-/// their spec still exists.
+/// The whole page, with a row for each trial. Any other bug keeps its row from `old_page` if its spec still exists.
 pub fn page(trials: &[Trial], old_page: &str, exists: impl Fn(&str) -> bool) -> String {
     let kept = old_page.lines().filter_map(Row::parse).filter(|row| exists(&row.name));
     let rows = kept.chain(trials.iter().map(Row::of)).map(|row| (row.name.clone(), row));

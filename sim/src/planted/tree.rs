@@ -22,7 +22,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Prepares a copy of the workspace at `root` in the directory `scratch`, which is created if needed. Copies
+    /// Creates the directory `scratch` if needed. It will hold the copy of the workspace `root`, but this call copies
     /// nothing yet.
     pub fn new(root: &Path, scratch: &Path) -> Result<Self, String> {
         if let Some(absent) = MANIFESTS.iter().find(|name| !root.join(name).is_file()) {

@@ -15,8 +15,8 @@ use iosdb_store::Operation;
 /// The timeout of a request; it is longer than any run.
 const TIMEOUT: Span = Span::secs(3600);
 
-/// Maximum pause of a client between two requests. Without a pause, clients that once wait for each other remain
-/// in a fixed cycle, and the figures describe that cycle instead of the cluster.
+/// Maximum pause of a client between two requests. Without a random pause, clients would fall into lockstep and stay
+/// there, and the figures would describe that pattern instead of the cluster.
 const THINK_TIME_MAX: Span = Span::millis(5);
 
 #[derive(Debug)]

@@ -99,7 +99,7 @@ struct Machine {
     is_turn_scheduled: bool,
     timer: Option<(Handle, Time)>,
     disk_latency: Span,
-    /// Whether the machine responds, even if no node runs on it.
+    /// Whether the machine has power. If so, it responds to connection attempts even when no node runs on it.
     is_powered: bool,
 }
 
@@ -264,8 +264,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A client opens a connection. It is accepted if the member is running, refused if only its machine is, and
-    /// unanswered if the machine has no power.
+    /// Handles a client's connection attempt. It is accepted if the node is running, refused if the node is down but
+    /// its machine has power, and unanswered otherwise.
     fn on_connect(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
         let member = self.member(to);
         let (is_running, is_powered) = (member.node.is_some(), member.is_powered);
@@ -411,8 +411,8 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // Under some conditions no leader is elected. The figures then show that, so any member can be treated as the
-        // leader here.
+        // If no leader was elected, n0 stands in for it. The choice does not matter, because the figures will show that
+        // there was no leader.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;

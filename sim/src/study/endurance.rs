@@ -16,8 +16,8 @@ use std::fmt::Write;
 
 /// The number of intervals in a run.
 const INTERVALS: u64 = 10;
-/// The permitted relative difference between the first and the last interval. It is needed because session ids and log
-/// indexes grow with the age of the cluster and take more bytes.
+/// The permitted relative growth of a figure from the first to the last interval. Some growth is expected, because
+/// session ids and log indexes take more bytes as the cluster ages.
 const GROWTH_MAX: f64 = 0.05;
 /// Size of a log segment in bytes; small, so that a failure to delete segments is noticed early.
 const SEGMENT_BYTES: u64 = 128 << 10;
@@ -162,7 +162,7 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
 mod tests {
     use super::*;
 
-    /// A run that is too short to check the 99th percentile, which in such a run depends on a few random delays.
+    /// A short run. Its 99th percentile of latency depends on a few random delays, so it cannot be checked.
     fn short_run(snapshot_interval: u64) -> Vec<Interval> {
         run(&setup(snapshot_interval, 1), 20_000, &Usage::default)
     }

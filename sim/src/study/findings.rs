@@ -56,8 +56,8 @@ fn format_range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// Compares two cells of the grid for each cluster size at which both cells exist and a majority has more than one
-/// member.
+/// For each cluster size, the ratio of the figure `of` between two cells of the grid. A size is skipped if either cell
+/// is missing, or if a single member is a majority.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
     let figures = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (phase2_size, mode) = cell?;
@@ -71,8 +71,8 @@ fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(
 }
 
 /// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
-/// must never be worse, and it must be better wherever it has fewer members to wait for. (In a cluster of three with
-/// majority quorums, a delegate only waits for the leader.)
+/// must never be worse, and it must be better wherever it has fewer members to wait for. (It need not be better with
+/// delegates in a cluster of three: even with majority quorums, a delegate there waits only for the leader.)
 fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);
@@ -182,7 +182,7 @@ fn followers(study: &Study) -> Vec<Finding> {
         let ratio = |runs: &[&Run]| {
             let healthy = runs[0].figures.latency[2].0 as f64;
             let faulty = runs.iter().find(|run| run.setup.fault == fault)?;
-            // Clients connected to the slow member itself have to wait for it.
+            // Skipped with forwarding: clients stay connected to the slow member, so they have to wait for it.
             if faulty.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }

@@ -43,7 +43,7 @@ pub const MODES: [Mode; 4] = [
         name: "forwarder",
         about: "members forward their clients' requests to the leader and broadcast the resulting batches; commits \
                 are announced at once, because a member must apply a batch before it answers",
-        // The leader itself sends the batches of clients that are connected to it.
+        // Higher than for `delegated`, because the leader still broadcasts the batches of its own clients.
         growth_max: Some(2.0),
         set: |options| {
             options.delegate = Delegate::Forwarder;
@@ -203,7 +203,7 @@ impl Setup {
         Configuration::new(ConfigurationDraft {
             members: (0..self.nodes).map(NodeId).collect(),
             quorum: QuorumSpec::Fixed(i64::from(self.phase2_size)),
-            // The history is small enough to fill up soon, so that a run reaches its steady state.
+            // The store's revision history is small enough to fill up soon, so that a run reaches its steady state.
             history_bytes: 1 << 16,
             ..ConfigurationDraft::default()
         })

@@ -39,7 +39,7 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Creates `ends` endpoints, each with an uplink and a downlink of this rate and at this distance from the switch.
+    /// Creates `ends` endpoints, each with an uplink and a downlink of the given rate and latency.
     pub fn new(ends: usize, bits_per_second: u64, hop_latency: Span) -> Self {
         assert!(bits_per_second > 0, "the caller checks the rate");
         let wire = Wire { uplink_free_at: Time::ZERO, downlink_free_at: Time::ZERO, slowdown: 1 };

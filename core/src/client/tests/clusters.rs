@@ -1,4 +1,4 @@
-//! Tests of how a client identifies its cluster, whatever answers at the given endpoints.
+//! Tests of how a client identifies its cluster, no matter which nodes answer at the given endpoints.
 
 use super::*;
 use alloc::vec;
@@ -10,7 +10,7 @@ const FOREIGN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(9), members: 1,
 /// The behaviour of an endpoint.
 #[derive(Clone, Copy, Debug)]
 enum Endpoint {
-    /// A member of the given cluster, whose members are listed with the addresses `PREFIX0`, `PREFIX1` and so on.
+    /// A member: its id, its cluster, and a prefix. The cluster lists the addresses `PREFIX0`, `PREFIX1` and so on.
     Member(u8, ClusterInfo, &'static str),
     /// A member whose cluster is not bootstrapped yet.
     NotBootstrapped,
@@ -109,7 +109,7 @@ fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
     let alias = |node| Member(node, OWN_CLUSTER, "10.0.0.");
     for third in [alias(2), Down, Silent] {
         assert_chooses(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
-        // One member is given by the address that the cluster lists, or by two addresses.
+        // The client is given one member's listed address, or two addresses of the same member.
         assert_chooses(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OWN_CLUSTER));
         assert_chooses(

@@ -74,10 +74,10 @@ fn leader_is_found_despite_wrong_redirects() {
     assert_eq!(refusals_until_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
     // Two nodes that redirect to each other come first in the ring.
     assert!(refusals_until_leader(&[redirect(1), redirect(0), nobody(), nobody(), nobody()], 4) <= 10);
-    // Nodes redirect to a node that knows no leader. In the ring it comes second in one case, first in the other.
+    // Nodes redirect to a node that knows no leader. That node is second in the ring in one case, first in the other.
     assert!(refusals_until_leader(&[redirect(1), nobody(), redirect(1), redirect(1), nobody()], 4) <= 10);
     assert!(refusals_until_leader(&[nobody(), redirect(0), redirect(0), redirect(0), nobody()], 4) <= 10);
-    // One node redirects to a node without a known endpoint, and the endpoints that are not identified are dead.
+    // One node redirects to a node whose endpoint is unknown. The unidentified endpoints are dead.
     assert!(refusals_until_leader(&[redirect(9), nobody(), None, None, nobody()], 1) <= 3);
     assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), nobody()], 4) <= 10);
 }
@@ -111,7 +111,7 @@ fn without_a_leader_attempts_back_off() {
     let ClientOptions { backoff_min, backoff_max, .. } = options();
     assert!(waits[..15].iter().all(|wait| *wait <= backoff_min.times(4)), "{waits:?}");
     assert!(waits[21] >= Span(backoff_max.0 / 2), "{waits:?}");
-    // The first redirect is followed at once, however long there was no leader.
+    // The first redirect is followed at once, no matter how long the cluster had no leader.
     let before = tries(&harness);
     harness.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
     while tries(&harness) == before {
@@ -252,7 +252,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     "#]]);
 }
 
-/// A lost answer, or a new leader, must not tie a client for ever to the only member that it knows.
+/// After a lost answer or a leader change, a client must not be stuck with the only member that it knows.
 #[test]
 fn an_unknown_address_of_the_leader_is_asked_for_again() {
     let mut harness = Harness::new(1);

@@ -22,7 +22,7 @@ struct Connection {
     responses: VecDeque<ClientResponse>,
 }
 
-/// A request that a leader has accepted, or that is still in transit after its connection broke.
+/// A request that may still be executed: a leader has accepted it, or it is in transit on a broken connection.
 struct PendingRequest {
     at: Time,
     endpoint: usize,
@@ -53,7 +53,7 @@ struct World {
     foreign_connections: u64,
     /// Requests that a leader has accepted but not yet executed.
     log: Vec<PendingRequest>,
-    /// Requests that were sent on connections that have since broken, and are still in transit to a node.
+    /// Requests that are still in transit to a node, although their connections have broken.
     in_transit: Vec<PendingRequest>,
     sessions: BTreeMap<SessionId, ServerSession>,
     executed: BTreeMap<Bytes, u64>,

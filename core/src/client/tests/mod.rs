@@ -30,7 +30,7 @@ struct Harness {
     now: Time,
     script: String,
     sent: Vec<(EndpointId, ClientRequest)>,
-    /// The member addresses that members report on a new connection.
+    /// The list of addresses that a member reports on a new connection.
     reported_members: Vec<(u8, String)>,
 }
 
@@ -183,7 +183,7 @@ impl Harness {
         })
     }
 
-    /// The member whose id equals the endpoint's number answers a repeated request for the members' addresses.
+    /// Answers a repeated request for the members' addresses. The responder's id equals the endpoint's number.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
         self.answer_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
     }

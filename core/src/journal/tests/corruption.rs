@@ -1,6 +1,6 @@
-//! Corruption after a crash. If a record that an incarnation recovered and acknowledged is corrupted later, it must be
-//! reported as unknown. If its slot is gone too, recovery must report a loss. A second opening must not confuse torn
-//! and corrupt records.
+//! Corruption after a crash. An incarnation recovers and acknowledges a record, which is then corrupted. The next
+//! recovery must report the record as unknown, and not mistake it for a torn write. If the record's slot is gone too,
+//! recovery must report a loss.
 
 use super::{
     super::{

@@ -156,7 +156,7 @@ impl Atom {
     }
 }
 
-/// Tears a write between its records, slots and blocks, and within them.
+/// Splits a write into its records, slots and blocks, and each of those into atoms.
 fn split_into_atoms(file: FileId, writes: &[(u64, Bytes)], granularity: Granularity) -> Vec<Atom> {
     let mut atoms = Vec::new();
     for (offset, bytes) in writes {
@@ -197,11 +197,11 @@ pub(super) enum Action {
     Append(Vec<Record>),
     Promise(View),
     Idle,
-    /// A snapshot of everything so far, in three blocks.
+    /// Takes a snapshot at this index, in three blocks.
     Snapshot(Index),
 }
 
-/// The time between loop iterations, chosen so that the slots of two rounds are written with the third.
+/// The time between loop iterations, chosen so that every second group commit also writes the pending slots.
 pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
     Span(options.seal_delay_under_load().0.div_ceil(2))
 }
@@ -301,7 +301,7 @@ impl History {
 /// Runs one incarnation after the other, with a crash at every point of each.
 struct Explorer {
     options: JournalOptions,
-    /// The actions of each incarnation. All but the last one crash.
+    /// The actions of each incarnation that crashes. One more incarnation follows, which only recovers.
     incarnations: Vec<(Vec<Action>, Granularity)>,
     open_count: usize,
     /// Number of segment files that were reused.

@@ -177,7 +177,7 @@ fn damaged_blocks_of_any_size_are_detected() {
                     damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
                 }
                 if length <= 4096 {
-                    // Only up to one block: zeros over both table and data look like unwritten records.
+                    // Zero at most one block: if a record and its slot are both zeroed, it looks unwritten.
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {

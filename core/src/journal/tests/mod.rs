@@ -199,8 +199,8 @@ impl Harness {
         self.journal.append(record);
     }
 
-    /// Appends these records, each in its own round. The rounds are far enough apart that each writes the slots of the
-    /// previous one.
+    /// Appends these records, each in its own round (group commit). The rounds are far enough apart that each also
+    /// writes the slots of the previous round's record.
     fn append_in_rounds(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
             self.now = self.now + self.journal.options.seal_delay_under_load();

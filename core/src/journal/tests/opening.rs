@@ -11,7 +11,7 @@ use expect_test::{Expect, expect};
 
 const SLOTS: usize = 6;
 
-/// The disk before an identity update that promises view 5, the writes of that update, and the journal's options.
+/// Updates the identity to promise view 5. Returns the disk before the update, the update's writes, and the options.
 fn identity_update() -> (Disk, Vec<DiskAction>, JournalOptions) {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
@@ -85,7 +85,8 @@ fn identity_needs_two_matching_slots() {
     }
 }
 
-/// A slot left by an unfinished update must not form a pair with a slot of a later update that has the same counter.
+/// An interrupted update may leave one slot behind. Later updates must use a higher counter, so that this slot never
+/// forms a matching pair with one of theirs.
 #[test]
 fn a_leftover_of_an_interrupted_update_is_never_paired() {
     let (before, writes, options) = identity_update();

@@ -252,8 +252,8 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
     assert_eq!(harness.recovered.identity.incarnation, Incarnation(5));
 }
 
-/// A record that is corrupted after a repair looks like a repaired loss. The only difference is that some index at or
-/// below the commit index has no committed batch.
+/// On disk, corruption after a repair looks like the damage that was repaired. Recovery notices the new loss only
+/// because some index at or below the commit index has no committed batch.
 #[test]
 fn corruption_after_repair_is_a_new_loss() {
     let options = options(32, 4096);

@@ -1,4 +1,4 @@
-//! Tests of when the journal writes: rounds, seals, idle times, and segments created in advance.
+//! Tests of when the journal writes: rounds (group commits), seals, idle times, and segments created in advance.
 
 use super::*;
 use crate::journal::{DurabilityTracker, Fact, extents, facts};
@@ -92,7 +92,7 @@ fn next_segment_is_preallocated_at_half_full() {
     assert!(!harness.disk.files.contains_key(&FileId::Segment(2)));
     harness.append_in_rounds([accepted(1, 4)]);
     assert!(harness.disk.files.contains_key(&FileId::Segment(2)));
-    // Half full by bytes. No record is waiting for the new segment.
+    // A segment that is half full by bytes also triggers the creation. No record waits for the new segment.
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();
@@ -148,7 +148,7 @@ fn tracker_withholds_records_until_identity_is_durable() {
         accepted_counts.push(facts.iter().filter(|fact| matches!(fact, Fact::Accepted { .. })).count());
         harness.step();
     }
-    // The four operations: create the segment, write the copies, and write each half of the identity.
+    // The four operations: create the segment, copy the recovered records, and write each half of the identity.
     assert_eq!(accepted_counts, [0, 0, 0, 1]);
     harness.append(accepted(2, 1));
     harness.flush();

@@ -128,7 +128,7 @@ pub(super) struct Search<'i, W> {
 }
 
 impl<W: Ord + Copy> Search<'_, W> {
-    /// Calls `visit` for each watcher whose interval contains this key and no earlier key of this search.
+    /// Calls `visit` for each watcher whose interval contains `key`. Skips intervals that this search has found before.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
         let search = self.index.search_count;

@@ -14,8 +14,8 @@
 //!   in the index before the next read. If some of those changes are already compacted, all watches fall behind.
 //! - *Accurate progress*: `next` is sent together with, or after, all events before it.
 //! - *No silent stall*: a watch is refused if its events are compacted, or if its member has not followed the log for
-//!   an election timeout. Its client then continues at another member. A stale watch is kept even if its member does
-//!   not follow the log.
+//!   an election timeout. Its client then continues at another member. A *stale* watch tolerates old data, so it
+//!   is kept even if its member does not follow the log.
 
 mod index;
 
@@ -42,7 +42,7 @@ const BYTES_MAX: usize = 256 << 20;
 const WATCH_OVERHEAD_BYTES: usize = 400;
 /// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// Bytes of events that fit into a frame, after its head and header. A watch that needs more is refused.
+/// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Maximum bytes of events in one step.
 const BYTES_PER_STEP: usize = 1 << 20;
@@ -331,9 +331,9 @@ impl Watches {
         core::mem::replace(&mut self.applied, applied) < applied
     }
 
-    /// Ends all watches except stale ones if this node has not followed the log for an election timeout: it has no
-    /// leader, or cannot get the batches that it lacks. Sends progress notifications to clients that could otherwise
-    /// miss events after a reconnect.
+    /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
+    /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also sends progress notifications to
+    /// clients that could otherwise miss events after a reconnect.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -408,7 +408,8 @@ impl Watch {
             return Err(Refusal::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
         }
         if self.offset > 0 && self.reported < self.next {
-            // The client recognises a fragment of a revision by its `from`.
+            // A fragment of a revision must have `from == next`. So an empty response first advances the client to
+            // that revision.
             let from = core::mem::replace(&mut self.reported, self.next);
             let response = ClientResponse::Events { tag, from, next: self.next, payload: Bytes::new() };
             out.push(Output::Reply { connection, response });

@@ -133,7 +133,7 @@ enum SnapshotStage {
     Origin(Origin),
     /// The next part is a session.
     Sessions,
-    /// The next part is a reply of this session, after the given sequence number.
+    /// The next part is this session's first reply above the given sequence number.
     Replies(CapturedSession, Sequence),
     /// The next part comes from the service.
     Service,
@@ -284,7 +284,7 @@ impl<S: Service> Machine<S> {
         answer.unwrap_or(CommandResult::Expired)
     }
 
-    /// Whether no later copy of a write can be executed, because it was executed or its client has abandoned it.
+    /// Whether a write was executed or abandoned by its client. In both cases no later copy of it can be executed.
     pub fn has_executed(&self, session: SessionId, sequence: Sequence) -> bool {
         let lookup = self.sessions.replies(session).map(|replies| replies.look_up(sequence));
         matches!(lookup, Some(Lookup::Cached(_) | Lookup::Stale))
@@ -500,7 +500,7 @@ fn hash_state(service: u64, sessions: u64, log_time: Time, revision: Revision) -
     hash_words([service, sessions, log_time.0, revision.0])
 }
 
-/// The replies of one batch, in one buffer that the batch's answers share, so that a request needs no allocation of its
+/// The replies of one batch, in one buffer. The batch's answers share it, so a request needs no allocation of its
 /// own. Answers are dropped once they are sent. Sessions keep copies, because a slice would keep the replies of the
 /// whole batch in memory.
 struct BatchReplies {

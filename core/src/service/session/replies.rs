@@ -148,8 +148,8 @@ impl Replies {
         }
     }
 
-    /// Stores the reply to a request that is [`Lookup::New`]. If it exceeds `free_bytes`, stores the brief form
-    /// that `write_brief_reply` appends to an empty buffer.
+    /// Stores the reply to a request that is [`Lookup::New`]. If the reply exceeds `free_bytes`, stores the brief
+    /// form that `write_brief_reply` appends to an empty buffer.
     pub fn insert(
         &mut self,
         sequence: Sequence,

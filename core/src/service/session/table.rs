@@ -142,7 +142,7 @@ impl Sessions {
         self.with_replies(id, now, |_, _| ()).is_some()
     }
 
-    /// Keeps a session alive, and passes its replies to `update`, with the number of bytes still free for long replies.
+    /// Keeps a session alive. Calls `update` with its replies and the number of bytes still free for long replies.
     pub fn with_replies<T>(
         &mut self,
         id: SessionId,

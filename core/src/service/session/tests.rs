@@ -205,7 +205,7 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(50), 3));
     log.apply(99, &[]);
     assert_eq!((log.machine.sessions(), log.notes.len()), (3, 0));
-    // A request in the batch that moves log time to the expiry comes too late.
+    // A request comes too late if its own batch advances log time to the session's expiry.
     let late = Command::KeepAlive { session: log.sessions[0] };
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[0] }]);

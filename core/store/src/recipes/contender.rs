@@ -38,8 +38,8 @@ pub enum ContenderState {
     Released,
 }
 
-/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key, unless the outcome of the write that
-/// creates it is still unknown. Deferring the deletion until the outcome is known is unsafe: by then a retry with the
+/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, unless it is still
+/// unknown whether the key was created. Deferring the deletion until that is known is unsafe: by then a retry with the
 /// same lease may have won with that key. So, as with etcd, the key stays until a retry adopts it or the lease ends.
 #[derive(Clone, Debug)]
 pub struct Contender {
@@ -88,7 +88,7 @@ impl Contender {
         if let Some(fence) = self.waiter.own_key().filter(|_| self.state != ContenderState::Lost) {
             let transaction = Transaction::default().when(fence.compare());
             let payload = encode_list(&[transaction.then(Operation::delete(&self.key)).operation()]).into();
-            // The waiter's requests have odd numbers.
+            // Id 0 is free, because the waiter's requests have odd ids.
             let (request, deadline) = (OperationId(0), context.now + RELEASE_TIMEOUT);
             context.out.push(RecipeOutput::Submit { request, execution_mode: ExecutionMode::Write, payload, deadline });
         }

@@ -3,8 +3,7 @@
 //! The client chooses the lease id. So when the outcome of the grant is unknown, a refresh of that id tells whether the
 //! lease exists. Each id is granted only once: if the lease does not exist, the next grant uses a new id. So an id
 //! always means the same lease, and a successful refresh proves that the lease and its keys have existed without
-//! interruption. If a grant is executed after the client has abandoned it, it leaves a lease without keys, which
-//! expires.
+//! interruption. An abandoned grant may still be executed. The resulting lease has no keys, and expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -100,7 +99,7 @@ impl LeaseKeeper {
             self.stage = LeaseStage::Finished;
             return;
         }
-        // Waits for the outcome of a pending grant: if it were executed after the revocation, a lease would remain.
+        // A pending grant must complete first: if it were executed after the revocation, a lease would remain.
         self.stage = LeaseStage::Revoke(now + self.ttl);
     }
 

@@ -14,7 +14,7 @@ use iosdb_core::{
 };
 
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
-/// are timeouts, before which the client has already backed off.
+/// are timeouts, and by then the client has already backed off.
 const RETRY_DELAY: Span = Span::millis(20);
 /// The timeout of one attempt.
 pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);

@@ -272,7 +272,7 @@ fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
         harness.start(claim(Some(Target::lock("lock")), seed)).answer_all(seed as usize - 1);
     }
     harness.clear();
-    // The second participant gives up. The third does not mistake that for its own turn.
+    // The second participant gives up. The third must not conclude that it is now first in the queue.
     harness.release(1).answer_all(1).events(2).answer_all(2).check(expect![[r#"
         > b releases
           Ended(Released)

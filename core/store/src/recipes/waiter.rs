@@ -1,6 +1,6 @@
 //! A participant in the queue for a lock, an election or a semaphore.
 //!
-//! Each participant puts a key `NAME/<its lease in hexadecimal>` under that lease. The keys with the lowest create
+//! Each participant attaches a key `NAME/<lease id in hexadecimal>` to its lease. The keys with the lowest create
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
@@ -78,7 +78,7 @@ impl Target {
     }
 }
 
-/// The error for a key under `NAME/` that has no lease. It is user data, so the message does not suggest deleting it.
+/// The error for a key without a lease under `NAME/`. The key is user data, so the error does not suggest deleting it.
 pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     let (name, key) = (name.escape_ascii(), key.escape_ascii());
     format!(

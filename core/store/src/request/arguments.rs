@@ -201,7 +201,7 @@ mod put_flags {
     pub const ALL: u8 = 15;
 }
 
-/// Combines the flags whose condition is true into one byte.
+/// Builds a byte of flags. Each flag is set if its condition is true.
 pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
     conditions.iter().filter(|(_, holds)| *holds).fold(0, |flags, (flag, _)| flags | flag)
 }

@@ -164,7 +164,7 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
     Ok(count)
 }
 
-/// Finds an operation, at any depth of a valid list, that must be the only one in its request.
+/// Finds an operation that must be the only one in its request. Searches a valid list at every depth.
 fn find_exclusive<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
     operations.items().find_map(|operation| match operation {
         Operation::If { then, otherwise, .. } => find_exclusive(then).or_else(|| find_exclusive(otherwise)),

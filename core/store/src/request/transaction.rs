@@ -5,8 +5,8 @@ use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
-/// A condition that must hold for every key in an interval. If it contains no key, the condition is checked once,
-/// with version, revisions and lease all 0. A condition on the value then fails.
+/// A condition that must hold for every key in an interval. If the interval has no keys, the condition is checked
+/// once, with version, revisions and lease all 0. A condition on the value then fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compare<'a> {
     pub keys: Keys<'a>,

@@ -29,8 +29,8 @@ pub(super) struct Entries {
     slot_by_key: BTreeMap<Key, u32>,
     /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
     slots: Vec<Vec<(Key, Entry)>>,
-    /// The buckets. Their number is zero or a power of two. The low bits of a key's hash select its bucket, which keeps
-    /// the most recent hints.
+    /// The buckets. Their number is zero or a power of two. The low bits of a key's hash select its bucket. Each bucket
+    /// keeps its most recent hints.
     hints: Vec<[Hint; BUCKET_SIZE]>,
 }
 
@@ -159,8 +159,8 @@ impl Entries {
         hash as usize & self.hints.len().wrapping_sub(1)
     }
 
-    /// Doubles the number of buckets. One more bit of the hash now selects the bucket, so every hint is copied to both
-    /// buckets that its key may map to.
+    /// Doubles the number of buckets. One more bit of the hash now selects the bucket, so a hint's key may map to
+    /// either of two buckets. The hint is copied to both.
     fn grow_hints(&mut self) {
         if self.hints.is_empty() {
             self.hints.resize(BUCKETS_MIN, Default::default());

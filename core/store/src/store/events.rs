@@ -32,7 +32,8 @@ impl Store {
                 (revision, revision_start) = (change.revision, out.len());
             } else if watch.previous && out.len() - revision_start >= bytes_max.max(REPLY_MAX) {
                 if revision_start > start {
-                    // A partial revision is sent in a message of its own, so that the client need not parse it.
+                    // Leave this revision to the next message. A partial revision is sent in a message of its own, so
+                    // that the client need not parse the message.
                     out.truncate(revision_start);
                     return revision.into();
                 }

@@ -17,8 +17,8 @@ use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Before each batch, expired leases are revoked until this many keys are deleted. The keys of the last lease may
-/// exceed the limit. The remaining leases are left to later batches, which bounds the latency of a batch.
+/// Before each batch, expired leases are revoked until this many keys are deleted. The last lease is revoked in full,
+/// even beyond the limit. Leaving the other leases to later batches bounds the latency of a batch.
 const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.

@@ -1,9 +1,9 @@
 //! The store's history: all changes since the last compaction, in order.
 //!
 //! A change holds the entry that it replaced, so the history needs memory only for values that are no longer current.
-//! The changes of one key are linked in both directions. Therefore the new entry of a change is found at the key's next
-//! change, or in the store; and the entry that a key had at an earlier revision is found by going back from its latest
-//! change.
+//! The changes of one key are linked in both directions. Therefore the new entry of a change is held by the key's next
+//! change, or by the store if there is none. A key's entry at an earlier revision is found by going back from the key's
+//! latest change.
 
 use super::{Entry, key::Key};
 use alloc::{

@@ -1,6 +1,6 @@
 //! Leases: each is a time to live for the keys attached to it.
 //!
-//! All times are log time. So replicas agree on when a lease ends, an election uses up none of a lease's time, and a
+//! All times are log time. So replicas agree on when a lease ends, leader elections do not count against a TTL, and a
 //! paused leader expires no leases when it resumes.
 
 use super::key::Key;
@@ -93,7 +93,7 @@ impl Leases {
         self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys)
     }
 
-    /// Whether this key may be attached to the lease, or already is. The deletions of all keys of a lease must fit into
+    /// Whether the lease has room for this key, or already holds it. The deletions of all keys of a lease must fit into
     /// one watch message.
     pub fn can_attach(&self, lease: LeaseId, key: &[u8]) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };

@@ -56,7 +56,7 @@ impl Default for Limits {
     }
 }
 
-/// Bytes that the store needs for an entry besides its key and value.
+/// Memory overhead of an entry in bytes, in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 /// Bytes that the store needs to attach a key to its lease.
 const LEASE_ATTACHMENT_BYTES: u64 = 50;
@@ -209,7 +209,7 @@ impl Store {
         Some(entry)
     }
 
-    /// Subtracts a replaced or removed entry from all sums, and moves its key to `lease`.
+    /// Subtracts a replaced or removed entry from all sums, and attaches its key to `lease` instead.
     fn subtract_entry(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.hash_sum = self.hash_sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);

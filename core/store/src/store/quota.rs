@@ -8,8 +8,8 @@
 //!   not depend on the rest of the state, because writes that were admitted together may far exceed the quota.
 //!
 //! A request is checked against the state at admission, but the state may differ when it is executed. So the first
-//! two kinds are admitted only while the state is below a ceiling. Above the ceiling, both branches of a transaction
-//! count, and deletions do not offset puts.
+//! two kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
+//! transaction is counted, and space freed by deletions is not subtracted.
 
 use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
 use crate::{List, Operation, Put, PutLease, reply::Writer};
@@ -23,9 +23,9 @@ const SLACK_BYTES: u64 = 64;
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling is 25% above the quota, but at least this many bytes (the size of a leader's queue) above it.
+/// The ceiling exceeds the quota by 25%, or by this many bytes (the size of a leader's queue) if that is more.
 const HEADROOM_BYTES_MIN: u64 = 64 << 20;
-/// At most this many keys of a deletion count as freed space. This bounds the time of the check.
+/// At most this many keys of a deletion count as freed space. This keeps the admission check fast.
 const DELETED_KEYS_MAX: usize = 128;
 
 /// The effect of a request on the size of the state.

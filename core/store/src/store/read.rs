@@ -65,7 +65,7 @@ impl Store {
         }
     }
 
-    /// Whether all these conditions held before the request that is being executed.
+    /// Whether all these conditions hold in the state from before the current request.
     pub(super) fn all_hold(
         &self,
         compares: List<'_, Compare<'_>>,
@@ -142,7 +142,7 @@ impl Store {
         Ok(())
     }
 
-    /// Reads a range that is sorted by something other than ascending keys. It cannot be paginated.
+    /// Reads a range in any order other than ascending by key. The result cannot be paginated.
     fn read_sorted_range(
         &self,
         range: &Range<'_>,

@@ -38,7 +38,7 @@ impl Harness {
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
-            // A snapshot in progress may have saved entries that were changed and then rolled back.
+            // Not compared during a snapshot, which may have saved copies of entries before the rollback.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
@@ -301,7 +301,7 @@ fn long_range_is_paginated_at_one_revision() {
             let [OperationReply::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
             found.extend(page.pairs.items().map(|pair| String::from_utf8_lossy(pair.key).into_owned()));
             pages += 1;
-            // Changes between two pages are not seen.
+            // Later pages must not show these changes.
             harness.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
             match next_page(&request, revision, &reply) {
                 Some(next) => request = next,

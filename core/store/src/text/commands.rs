@@ -259,7 +259,7 @@ fn usage_error(name: &str, given: usize) -> InvalidCommand {
     InvalidCommand(format!("{name} takes {expected} {words}, {}, not {given}; {hint}", verb.arguments))
 }
 
-/// Joins the results of several operations. Clears `is_complete` if one of them is incomplete.
+/// Formats and joins the results of several operations. Clears `is_complete` if any result is incomplete.
 pub(super) fn format_outcomes(
     operations: List<'_, Operation<'_>>,
     outcomes: &[OperationReply<'_>],

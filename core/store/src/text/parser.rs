@@ -276,8 +276,8 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     }
 }
 
-/// Parses an unquoted word at the start of `rest`. Returns the word, unless it is only a separator, and the text after
-/// it.
+/// Parses an unquoted word at the start of `rest`. Returns the word and the text after it. The word is `None` if it is
+/// only a separator.
 fn unquoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
     let word = whole.strip_suffix(';').unwrap_or(whole);

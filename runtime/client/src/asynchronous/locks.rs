@@ -233,7 +233,7 @@ impl Drop for RunningRecipe {
     }
 }
 
-/// Marks the claim as ended when dropped, so that no lock appears to be held after the background thread panics.
+/// Dropping this marks the claim as ended, so that no lock appears to be held after the background thread panics.
 struct Reporter(Publisher<Progress>);
 
 impl Reporter {

@@ -20,7 +20,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// A watch yields after this many changes, so that a reader with a backlog does not starve other tasks.
+/// A watch yields to the scheduler after this many changes, so that a reader with a backlog does not starve others.
 const CHANGES_PER_YIELD: u32 = 128;
 
 /// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.

@@ -173,7 +173,7 @@ impl Store {
         self.0.seems_replaced()
     }
 
-    /// Finishes the requests of all clones, releases their locks and the leases that they keep alive, and ends the
+    /// Finishes the requests of all clones, releases their locks and kept-alive leases, and ends the
     /// session. This takes at most the store's timeout. Later calls fail.
     ///
     /// The same happens in the background once all clones, guards and watches are dropped, unless the process exits

@@ -21,7 +21,7 @@ use std::{
 /// How long to wait for a node to report its cluster.
 const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
 
-/// The prefix of every error about a port that answers but is not a member's client port.
+/// The prefix of the errors reported when a port answers but is not a member's client port.
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The prefix of the error reported when a member of another cluster answers at an address.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
@@ -134,7 +134,7 @@ impl DirectConnection {
     }
 }
 
-/// Connects to any address that the name resolves to.
+/// Connects to one of the addresses that the host name resolves to.
 pub fn connect(address: impl Into<Address>, timeout: Span) -> io::Result<TcpStream> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;

@@ -70,7 +70,7 @@ const POLL_EVENTS_MAX: usize = 256;
 /// TCP keepalive probes begin after this long without traffic, so that a dead member is noticed before the next
 /// request.
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
-/// A member that acknowledges nothing for this long is considered dead.
+/// A member that sends no TCP acknowledgement for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of lanes: each holds a session in the cluster.
 const LANES_MAX: usize = 4096;
@@ -493,7 +493,7 @@ impl Driver {
         }
     }
 
-    /// Attaches a lane to an existing connection that it has never left, or opens a new one.
+    /// Attaches a lane to an existing connection, or opens a new one. A lane never rejoins a connection it has left.
     fn attach(&mut self, lane: usize, endpoint: EndpointId) {
         if self.try_join(lane, endpoint) {
             return;
@@ -549,7 +549,7 @@ impl Driver {
         self.connections.insert(SharedConnection::new(stream, address, others, group, (lane, endpoint)));
     }
 
-    /// Starts a non-blocking connect to the first address for which that does not fail at once.
+    /// Starts a non-blocking connect to the first address. If that fails at once, tries the next one.
     fn connect(&self, key: u64, candidates: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
         let begin = |address| {
             let mut stream = Stream::new(TcpStream::connect(address)?);
@@ -693,7 +693,7 @@ impl Lane {
     }
 }
 
-/// The file name of this program. Members use it to show operators who sent a request.
+/// The file name of this program. Members show it to operators as the sender of a request.
 fn program_name() -> String {
     let path = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()

@@ -55,17 +55,17 @@ fn cancelled_lock_does_not_release_its_retry() {
     for times_out in [false, true] {
         let mut world = world();
         world.stalled_requests = Some(Vec::new());
-        let mut cancelled = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut cancelled = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         if times_out {
             world.wait(Span::secs(7));
         }
         cancelled.sender.send_reset(h2::Reason::CANCEL);
         world.run();
-        let mut retry = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut retry = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         world.resume_requests();
         assert_eq!(retry.next::<LockResponse>(&mut world).unwrap().key, "m/a");
         assert_eq!(world.member().status.revision.0, 2, "the key was written once, and not deleted");
-        queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+        start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
     }
 }
 
@@ -113,7 +113,7 @@ fn leader_is_observed_until_it_resigns() {
 }
 
 /// Starts a call, and asserts that it is still pending.
-fn queue(world: &mut World, path: &str, request: &impl prost::Message) -> TestCall {
+fn start_pending_call(world: &mut World, path: &str, request: &impl prost::Message) -> TestCall {
     let mut call = world.open(path, &[]);
     call.send(request);
     call.close();
@@ -132,7 +132,7 @@ fn lock_fails_without_its_lease_or_key() {
     let refused = world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xd));
     assert_eq!(refused, failure(Code::NotFound, "etcdserver: requested lease not found"));
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let waiting = [0xb, 0xc].map(|lease| queue(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
+    let waiting = [0xb, 0xc].map(|lease| start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(lease)));
     world.call::<LeaseRevokeResponse>("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id: 0xb }).unwrap();
     unlock(&mut world, "m/c");
     unlock(&mut world, "m/a");
@@ -150,7 +150,7 @@ fn any_older_key_is_ahead_in_the_queue() {
         let leader: LeaderResponse =
             world.call("/v3electionpb.Election/Leader", &LeaderRequest { name: bytes("m") }).unwrap();
         assert_eq!(leader.kv.unwrap().key, key);
-        let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         unlock(&mut world, key);
         assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/a");
     }
@@ -168,7 +168,7 @@ fn second_campaign_keeps_its_position_and_replaces_the_value() {
         let won: CampaignResponse = world.call(CAMPAIGN, &campaign(0xa, text)).unwrap();
         assert_eq!((won.leader.unwrap().rev, value(&mut world, "e/a")), (2, bytes(text)));
     }
-    let _waiting = ["3", "4"].map(|text| queue(&mut world, CAMPAIGN, &campaign(0xb, text)));
+    let _waiting = ["3", "4"].map(|text| start_pending_call(&mut world, CAMPAIGN, &campaign(0xb, text)));
     assert_eq!(value(&mut world, "e/b"), "4");
 }
 
@@ -176,7 +176,7 @@ fn second_campaign_keeps_its_position_and_replaces_the_value() {
 fn waiter_keeps_its_position_through_an_outage() {
     let mut world = world();
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
-    let mut waiting = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
     world.stalled_requests = Some(Vec::new());
     world.execute(Access::Write, &encode_list(&[Operation::delete(b"m/a")])).unwrap();
     world.wait(Span::secs(10));

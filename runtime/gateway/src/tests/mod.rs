@@ -36,7 +36,7 @@ use std::{
 
 const CONNECTION: ConnectionId = ConnectionId(7);
 
-/// A watch at the member: its request, and the next revision.
+/// A watch that is open at the fake node. `next` is the position of the next event to send.
 struct OpenWatch {
     payload: Bytes,
     next: EventCursor,
@@ -141,7 +141,8 @@ impl World {
     }
 
     fn wait(&mut self, span: Span) {
-        // A session reconnects if its inquiries about a stalled request get no answer in time.
+        // While requests are stalled, time advances in small steps, so that a session's inquiries about them are
+        // answered in time. Otherwise the session would reconnect.
         let (end, step) = (self.now + span, if self.stalled_requests.is_some() { Span::millis(100) } else { span });
         while self.now < end {
             self.now = end.min(self.now + step);
@@ -149,7 +150,7 @@ impl World {
         }
     }
 
-    /// Lets the node handle the gateway's requests. Returns their number.
+    /// Lets the node handle the gateway's requests. Returns how many inputs the gateway had for the node.
     fn serve_requests(&mut self) -> usize {
         let mut inputs = Vec::new();
         self.gateway.take_inputs(&mut inputs);
@@ -220,7 +221,7 @@ impl World {
                 self.leader = to;
                 ClientResponse::Done { tag }
             }
-            // A member needs some time to take a snapshot. The content is opaque to the gateway.
+            // Taking a snapshot takes time, so only the third request gets one. Its content is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
                 self.snapshot_requests += 1;

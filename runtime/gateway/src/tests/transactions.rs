@@ -50,7 +50,7 @@ fn a_transaction_is_one_revision_and_reads_its_own_writes() {
     assert_eq!((range.kvs[0].mod_revision, range.count), (2, 1));
     let Some(Response::ResponseTxn(inner)) = &response.responses[2].response else { panic!("{response:?}") };
     assert!(matches!(inner.responses[0].response, Some(Response::ResponsePut(_))));
-    // Without operations nothing changes.
+    // An empty transaction does not advance the revision.
     assert_eq!(execute(&mut world, &on_success(vec![])).unwrap().header.unwrap().revision, 2);
 }
 
@@ -119,8 +119,8 @@ fn invalid_transactions_have_the_errors_of_etcd() {
     assert_eq!(execute(&mut world, &many(129)), too_many);
     let nested_too_many = on_success(vec![op(Request::RequestTxn(many(128)))]);
     assert_eq!(execute(&mut world, &nested_too_many), too_many);
-    // Each list is within its limit, but the total is limited too. With 12 operations in the last list, the total is
-    // exactly at the limit.
+    // Each list is within its limit, but the total number of operations is limited too. With 12 operations in the last
+    // list, the total is exactly at the limit.
     let lists = |full_lists: usize, last_length: usize| {
         let list = |number, length| nested((0..length).map(|key| put(&format!("{number}/{key}"))).collect(), vec![]);
         on_success((0..full_lists).map(|number| list(number, 100)).chain([list(full_lists, last_length)]).collect())

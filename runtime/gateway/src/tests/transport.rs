@@ -1,4 +1,4 @@
-//! Connections, calls, and the maintenance and health methods.
+//! Tests of connections, calls, and the maintenance and health methods.
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
@@ -48,7 +48,7 @@ fn invalid_messages_end_their_call_only() {
 fn cancelling_calls_before_the_gateway_sees_them_keeps_the_connection() {
     let mut world = World::new();
     let mut calls: Vec<_> = (0..50).map(|_| world.open("/etcdserverpb.KV/Range", &[])).collect();
-    // The client sends everything before the gateway has its next turn.
+    // The client sends the calls and their cancellations before the gateway runs again.
     world.client.advance().unwrap();
     calls.iter_mut().for_each(|call| call.sender.send_reset(h2::Reason::CANCEL));
     world.run();
@@ -161,7 +161,7 @@ fn a_snapshot_ends_with_its_checksum() {
     let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
     call.send(&SnapshotRequest {});
     call.close();
-    // The member takes its snapshot meanwhile.
+    // Give the member time to take the snapshot.
     (0..4).for_each(|_| world.wait(Span::millis(20)));
     let parts = std::iter::from_fn(|| call.next::<SnapshotResponse>(&mut world));
     let snapshot = parts.map(|part| part.blob).collect::<Vec<_>>().concat();

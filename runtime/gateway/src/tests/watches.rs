@@ -1,4 +1,4 @@
-//! Watches: their order, their limits and their progress.
+//! Tests of watches: the order of responses, limits, and progress notifications.
 
 use super::{TestCall, World, bytes};
 use crate::{
@@ -192,7 +192,7 @@ fn future_watch_gets_no_older_events_and_no_progress() {
 fn progress_is_sent_on_request_and_with_progress_notify() {
     let mut world = World::new();
     let mut stream = open(&mut world);
-    // The response comes even without watches, and with an empty store.
+    // A progress request is answered even if the stream has no watches and the store is empty.
     ask_for_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     create(&mut stream, watch("a", 0));
@@ -239,7 +239,7 @@ fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     create(&mut stream, watch("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
     assert_eq!(responses(&mut stream, &mut world), expected);
-    // The progress request gets no answer while a watch starts at a future revision.
+    // The progress request gets no answer as long as a watch has its start revision in the future.
     ask_for_progress(&mut stream);
     create(&mut stream, watch("a", 99));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);
@@ -272,9 +272,9 @@ fn large_revision_is_fragmented_only_on_request() {
 
 #[test]
 fn prev_kv_is_complete_or_the_watch_is_canceled() {
-    for (reply, is_served) in [(16 << 20, true), (4 << 20, false)] {
+    for (reply_bytes_max, is_served) in [(16 << 20, true), (4 << 20, false)] {
         let mut world = World::new();
-        world.set_limits(crate::Limits { reply_bytes_max: reply, ..Default::default() });
+        world.set_limits(crate::Limits { reply_bytes_max, ..Default::default() });
         (0..12).for_each(|key| _ = world.put(&format!("{key}"), &"v".repeat(1 << 19)));
         let mut stream = open(&mut world);
         create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), prev_kv: true, ..watch("0", 0) });

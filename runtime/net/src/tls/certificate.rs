@@ -1,5 +1,5 @@
-//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not expose. `rustls` cannot read certificates of
-//! version 1 at all.
+//! Parses X.509 certificates (RFC 5280), because `rustls` does not expose some of their fields, and cannot read
+//! version 1 certificates at all.
 
 use der::{
     Decode, Reader, SliceReader,
@@ -8,10 +8,10 @@ use der::{
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 use std::time::Duration;
 
-/// The DER tags of the optional fields `version` and `extensions`, and of DNS names and IP addresses among the
-/// alternative names.
+/// The DER tags of the optional fields `version` and `extensions`.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
+/// The DER tags of a DNS name and of an IP address in `subjectAltName`.
 const NAME_TAGS: [u8; 2] = [0x82, 0x87];
 /// Encoded object identifiers of extensions.
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
@@ -75,7 +75,7 @@ fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     elements(AnyRef::from_der(bytes).ok()?.value())
 }
 
-/// The content of a bit string of whole bytes.
+/// The content of a DER bit string. `None` if it has unused bits.
 fn bit_string_bytes(element: Element<'_>) -> Option<Vec<u8>> {
     element.content.strip_prefix(&[0]).map(<[u8]>::to_vec)
 }

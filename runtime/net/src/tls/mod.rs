@@ -33,7 +33,7 @@ use std::{
 };
 use verify::Verifier;
 
-/// Maximum size of a file in bytes: twenty times the size of the bundle of all public certificate authorities.
+/// Maximum size of a file in bytes: about twenty times a bundle of all public CA certificates.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Advice for a key or certificate that cannot be used, with an `openssl` command that issues a valid one.
 const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
@@ -111,7 +111,7 @@ impl TlsFiles {
 }
 
 /// The configuration of a client that speaks the protocol `alpn`. It takes the same files as `etcdctl`: the
-/// certificate of the trusted authority, and the client's own certificate with its private key.
+/// trusted CA certificate, and the client's own certificate with its private key.
 pub fn client_config(
     authority: &Path,
     certificate_and_key: Option<(&Path, &Path)>,

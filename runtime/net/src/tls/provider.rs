@@ -32,7 +32,8 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let extend = |known: Algorithms, more: &[&'static dyn SignatureVerificationAlgorithm]| -> Algorithms {
         [known, more].concat().leak()
     };
-    // In TLS 1.2 a scheme specifies only the hash, and the key may be on any curve. TLS 1.3 uses the first algorithm.
+    // In TLS 1.2 a signature scheme specifies only the hash, so the key may be on P-521 too. TLS 1.3 is not affected:
+    // it uses only the first algorithm listed for a scheme.
     let mapping = mapping.iter().map(|(scheme, known)| match scheme {
         SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, extend(known, &[&SHA256])),
         SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, extend(known, &[&SHA384])),
@@ -59,7 +60,7 @@ pub(super) fn signing_key(key: PrivateKeyDer<'static>) -> Option<Arc<dyn Signing
     ring_key.or_else(|| Some(Arc::new(P521Key(p521_key?))))
 }
 
-/// Verifies signatures with one hash function.
+/// Verifies P-521 signatures that use one particular hash function.
 #[derive(Debug)]
 struct P521 {
     id: AlgorithmIdentifier,
@@ -68,7 +69,7 @@ struct P521 {
 
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // The library refuses a short hash. Padding it with leading zeros does not change its numeric value.
+        // The `p521` crate refuses a short hash. Padding it with leading zeros does not change its numeric value.
         let (hash, mut padded) = ((self.hash)(message), FieldBytes::default());
         let zeros = padded.len() - hash.len();
         padded[zeros..].copy_from_slice(&hash);

@@ -1,8 +1,8 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
 //! the event loop. New sessions use the new files, and existing sessions continue.
 //!
-//! New files are used only if they introduce no new [defect](Defect). At startup there is no
-//! fallback, so a defect is only a warning: the member is still needed for the quorum.
+//! New files are used only if they introduce no new [defect](Defect). At startup there are no older files to fall back
+//! on, so a defect causes only a warning: the member is still needed for the quorum.
 
 use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsFiles,
@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct TlsStatus {
     /// The earliest expiry in the certificate chain in use, as a Unix time.
     pub expires: u64,
-    /// When that certificate became valid.
+    /// When the certificate with that expiry became valid.
     pub valid_from: u64,
     /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
@@ -47,7 +47,7 @@ pub struct TlsStatus {
     pub reload_failures: u64,
     /// The extended key usage of the certificate in use includes server authentication.
     pub is_for_servers: bool,
-    /// A defect of the files in use that might make some clients fail. Invalid dates and a wrong key usage are reported
+    /// A defect in the current files. It might make some clients fail. Invalid dates and a wrong key usage are reported
     /// by the other fields.
     pub defect: Option<String>,
 }
@@ -147,7 +147,7 @@ impl Reloader {
     /// Reads the files, and uses them if they have changed and are valid. Rejected files are checked again each time,
     /// because a certificate may have become valid.
     pub fn refresh(&mut self, now: Time, unix_seconds: u64) {
-        // An authority may have expired meanwhile.
+        // Update the status even if no file has changed: a CA certificate may have expired.
         self.publish(unix_seconds);
         let read = self.files.read();
         if self.last_read.replace(read.clone()).as_ref() != Some(&read) {
@@ -179,7 +179,7 @@ impl Reloader {
         self.check_renewal(&new, unix_seconds)?;
         let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
-        // These changes may be intended, so they only cause a warning.
+        // Losing a name or changing the issuer may be intended, so each causes only a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
             tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use that name fail");
         }
@@ -270,8 +270,8 @@ impl Reloader {
 }
 
 impl LoadedFiles {
-    /// The member's certificate and the intermediate certificates that lead to the root. Clients ignore a root that is
-    /// sent to them.
+    /// The member's certificate and the intermediate certificates that lead to the root. The root is left out, because
+    /// clients ignore a root that the server sends.
     fn path(&self) -> Vec<&Certificate> {
         let issuer = |child: &&Certificate| {
             self.chain[1..].iter().find(|parent| parent.subject == child.issuer && !parent.is_self_issued())

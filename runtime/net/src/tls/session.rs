@@ -13,9 +13,9 @@ pub struct Session {
     connection: Connection,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
-    /// The other side has sent something, so it is not a probe that only opens the port.
+    /// The other side has sent something, so it is not just a probe of whether the port is open.
     has_received_data: bool,
-    /// The handshake failure was already reported. The other side may still send after that.
+    /// The handshake failure was already reported. The flag is needed because more data may arrive after that.
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
@@ -101,7 +101,7 @@ impl Session {
         output
     }
 
-    /// Encrypts the queued plaintext. During the handshake the text stays in `unsent`, so that it still counts as
+    /// Encrypts the queued plaintext. During the handshake the plaintext stays in `unsent`, so that it still counts as
     /// queued.
     fn encrypt(&mut self) {
         if !self.connection.is_handshaking() {

@@ -1,4 +1,4 @@
-//! Sessions, errors, and the renewal of certificates.
+//! Tests of TLS sessions, error messages, and the renewal of certificates.
 
 use super::{reload::Reloader, *};
 use crate::{Listener, Pipe};
@@ -10,7 +10,7 @@ use rcgen::{
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use std::{fs, io::Write, time::Duration};
 
-/// A certificate authority, and files with a certificate that it has issued for both server and client use.
+/// A certificate authority, and the files of a certificate issued by it. Server and client both use that certificate.
 struct Fixture {
     authority: CertifiedIssuer<'static, KeyPair>,
     _root: tempfile::TempDir,

@@ -1,5 +1,5 @@
-//! Verifies the certificate of the other side. `rustls` does that, except for two kinds of certificate that it rejects
-//! and etcd accepts:
+//! Verifies the certificate of the other side. `rustls` does most of the work. This module adds two kinds of
+//! certificate that etcd accepts but `rustls` rejects:
 //! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
 //! - An X.509 version 1 client certificate that a trusted authority has signed directly. It has no extensions, so
 //!   its signature and its dates are all there is to check.
@@ -31,7 +31,7 @@ pub(super) struct Verifier<V: ?Sized> {
     pub trusted: Vec<Certificate>,
 }
 
-/// A readable reason why a certificate is refused. `rustls` formats such errors with `Debug`.
+/// Why a certificate is refused, in words. `Debug` prints the plain text, because `rustls` formats errors with it.
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {
@@ -56,7 +56,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
 }
 
-/// Performs the checks of a certificate that do not involve its issuer.
+/// Checks the validity period and the extended key usage. Neither depends on the issuer.
 fn check_dates_and_usage(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
     if let Some(why) = certificate.validity_error(now.as_secs()) {
         return refuse(why);

@@ -1,4 +1,4 @@
-//! HTTP clients: timeouts, connection floods, and the pages of unhealthy members.
+//! Tests of HTTP clients: timeouts, connection floods, and the health endpoints of unhealthy members.
 
 use super::*;
 use crate::{VERSION, notes::NoteLog};
@@ -156,7 +156,7 @@ fn disconnect_is_detected_under_backpressure() {
         if fixture.clients.table.iter().any(|(_, connection)| connection.has_backpressure()) {
             break;
         }
-        // The socket buffer may be full for a while.
+        // Errors are ignored, because the socket buffer may be full for a while.
         let _ = socket.write(&[b'G'; 16 << 10]);
         fixture.turn();
     }

@@ -128,6 +128,7 @@ impl Fixture {
         self.clients.usage().connections.used as usize
     }
 
+    /// Runs one iteration of the event loop.
     fn turn(&mut self) {
         let mut events = Events::with_capacity(1024);
         self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();

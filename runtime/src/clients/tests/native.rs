@@ -181,7 +181,7 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let mut peak = 0;
     for piece in request.chunks(16 << 10).take(20) {
         for unidentified in &mut unidentified {
-            // Closed connections refuse the data.
+            // The write fails if the member has already closed this connection.
             let _ = unidentified.write_all(piece);
         }
         fixture.turn();
@@ -263,7 +263,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     let mut fixture = Fixture::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
     let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
-    // Some requests are longer than a batched read, and some arrive in halves.
+    // Each request is sent in two halves. The larger ones do not fit into the buffer of a batched read.
     let request = |tag| {
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
     };

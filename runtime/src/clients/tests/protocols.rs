@@ -1,4 +1,4 @@
-//! All protocols at one address: the choice between them, and the limits that they share.
+//! Tests of several protocols at one address: protocol detection, and the limits that the protocols share.
 
 use super::*;
 use crate::opening::serve_meanwhile;
@@ -74,7 +74,7 @@ fn one_limit_counts_all_protocols_and_addresses() {
     );
     assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
 
-    // The native connection has been idle for longer, but it is not evicted, because it may be waiting for a watch.
+    // The HTTP/1.1 connection is evicted. The native one is older, but it may be waiting for a watch event.
     fixture.now = fixture.now + Span::secs(2);
     let mut fifth = fixture.connect();
     fixture.turn_until(|_| is_closed(&mut http1));

@@ -79,7 +79,8 @@ fn adjacent_and_separate_writes_reach_their_offsets() {
     }
 }
 
-/// Writes like the journal: slots and records, each where the previous ones ended, from two threads.
+/// Writes as the journal does: appends id slots and records to two regions of a file. Two clones of `Files` alternate,
+/// as two threads would.
 #[test]
 fn writes_keep_the_data_around_them_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
@@ -91,7 +92,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         files[0].perform(&create);
         let mut expected = content(&root);
         let (mut slots, mut records) = (8192, 65536);
-        // Some writes end at a block boundary, some span several, and one needs more than a single system call.
+        // Some writes end at a block boundary, some span several blocks, and one needs more than a single system call.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
@@ -180,7 +181,7 @@ fn transient_errors_are_retried() {
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     let health = || files.health().storage(Time::ZERO);
     assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "the file does not exist");
-    // Replace the file, whose blocks are allocated, with a device that is always full.
+    // `/dev/full` stands in for a segment whose write finds the disk full, although its blocks are allocated.
     std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
     assert_eq!((files.attempt(&write), health()), (Err(Storage::Full), Storage::Full));
     files.perform(&DiskAction::Remove { file: SEGMENT });

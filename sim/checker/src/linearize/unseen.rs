@@ -45,7 +45,7 @@ pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Inclusion::Out) {
         let has_one_verb = operation.request.len() == 1;
         for verb in &operation.request {
-            // A count or a list concerns many keys.
+            // A count or list request reads many keys.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
             match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| has_one_verb) {

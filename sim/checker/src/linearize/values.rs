@@ -127,7 +127,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// The key of a value and the range of observed values that appends can produce from it, as positions in
+    /// A value's key, and the range of observed values that appends can produce from the value, as positions in
     /// [`Values::observed_numbers`].
     pub fn reachable_range(&self, value: u32) -> (u32, u32, u32) {
         if value < 2 * self.key_count {

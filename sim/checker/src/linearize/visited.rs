@@ -46,9 +46,9 @@ impl Visited {
         false
     }
 
-    /// Whether the stored state dominates the new one: it has the same known-outcome operations in effect, has used
-    /// only unknown-outcome operations that the new state has used too, and lets at least the same operations end
-    /// silently.
+    /// Whether the stored state dominates the new one: it has the same known-outcome operations in effect, its
+    /// unknown-outcome operations in effect are a subset of the new state's, and its operations that may end silently
+    /// are a superset.
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.words_per_set;
         let words = &self.words[at as usize * size..][..size];

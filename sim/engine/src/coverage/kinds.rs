@@ -100,7 +100,7 @@ kinds! {
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };
-    // A member learns of a commit from its own journal too rarely for that variant to be required.
+    // The `never` variant is too rare to require: a member learns of a commit from its own journal.
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {

@@ -63,7 +63,7 @@ marks! {
     LateAfterThreeViews = "late_after_three_views",
     /// A member finds both corrupt records and unidentified losses in one recovery.
     RottenAndLost = "rotten_and_lost",
-    /// A disk is damaged while the other stable members depend on a member's repaired copies.
+    /// A disk is damaged while the other stable members depend on copies that a member has repaired.
     ReliesOnRepairedCopy = "repaired_copy_counts",
     /// The newest record on a disk with eager seals is damaged.
     NewestRecordRots = "newest_record_rots",
@@ -79,7 +79,7 @@ marks! {
     DiesInSegmentReuse = "dies_in_reuse",
     /// A process dies while it writes a snapshot.
     DiesInSnapshot = "dies_in_snapshot",
-    /// A process dies while it removes log files that a snapshot covers.
+    /// A process dies while it removes log files covered by a snapshot.
     DiesInSegmentRemoval = "dies_in_removal",
     /// A process dies again before the first segment of its incarnation exists.
     DiesDuringStartup = "dies_in_opening",
@@ -105,13 +105,13 @@ marks! {
     TransferWithoutQuorum = "transfer_without_quorum",
     /// A successor leads while the old leader is paused or cannot hear it, and the old lease has not run out.
     TransferFromUnreachableLeader = "transfer_from_silenced",
-    /// During faults, the stable members serve a client after being undisturbed long enough that they must answer.
+    /// During faults, the stable members have been undisturbed for so long that they must answer a client, and they do.
     ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
-    /// A disk that has joined in place of a lost one enters an epoch in which it votes.
+    /// The replacement for a lost disk enters an epoch in which it votes.
     NewDiskVotes = "new_disk_votes",
-    /// A cluster is rebuilt from a subset of its disks that contains a phase 1 quorum.
+    /// A cluster is rebuilt from only some of its disks, which include a phase 1 quorum.
     Rebuilt = "rebuilt",
     /// A member that was removed stops.
     MemberLeft = "member_left",

@@ -26,7 +26,7 @@ struct CompletedOperation {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// For each index, the last acceptance that was stored before the index was known to be committed. A restart
+    /// For each index, the last acceptance stored before the index was known to be committed. A restart
     /// ignores later acceptances.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,

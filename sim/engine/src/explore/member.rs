@@ -50,7 +50,7 @@ pub enum Event {
     Campaign { view: View },
     /// A client sends a write, or an operator asks for the [`Replacement`].
     Request,
-    /// The disk completes every operation in progress, and every further operation that these completions trigger.
+    /// The disk completes all operations in progress, and any follow-up operations.
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
@@ -115,7 +115,7 @@ pub struct ExploredMember {
     pub accepts_requests: bool,
     /// Whether no crash will follow. If so, every disk operation is completed at once, and nobody reads the disk again.
     crash_free: bool,
-    /// The last view for which the member became a candidate since it started.
+    /// The view of the member's latest candidacy in this incarnation.
     pub candidate_view: View,
     pre_vote: Option<View>,
     pub finding: Option<Finding>,

@@ -138,7 +138,7 @@ pub struct Search {
     /// Kinds of messages that are never pruned.
     pub unprunable_kinds: BTreeSet<MessageKind>,
     pruned: Table<()>,
-    /// Samples of members that were merged into a known member, each with that member's id.
+    /// Samples of merged members, each with the id of the member that it was merged into.
     merged_samples: Vec<(u32, ExploredMember)>,
 }
 

@@ -148,7 +148,7 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
 /// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this scenario. If they do,
-/// the caller should let the change planned here start epoch 1.
+/// the caller should make sure that epoch 1 starts with the change planned here.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)

@@ -16,7 +16,7 @@ use crate::{
 };
 use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
-/// Enables a leader lease whose clock error bound is just large enough for the scenario's clocks. Their drift is often
+/// Enables a leader lease whose clock error bound just covers the drift of the scenario's clocks. That drift is often
 /// far worse than that of real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let worst_ppm = if draw.coin() { draw.log_uniform(1_000, 100_000) as i32 } else { 100_000 };
@@ -247,7 +247,7 @@ fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
 }
 
 /// Several leaders in a row fail in the middle of a broadcast, and come back later. Each can leave a different batch at
-/// the same index, held by few members. This is the case for which phase 1 must pick the batch of the highest view.
+/// the same index, held by few members. This is why phase 1 must pick the batch of the highest view.
 pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
@@ -334,7 +334,7 @@ pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
-/// then continues, so that a member that would serve wrong data gets the chance to do so.
+/// then continues, to see whether a member serves wrong data.
 pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
     (scenario.disk.has_unlimited_damage, scenario.liveness) = (true, Liveness::Off);
     for _ in 0..draw.range(2, 8) {
@@ -353,8 +353,8 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Every message of one kind arrives a second time, after about the time it takes to replace a leader, while leaders
-/// keep failing. A member that does not match replies to its requests would mistake such a copy for the reply to
+/// Leaders keep failing, and every message of one kind arrives twice. The copy is delayed by about the length of a
+/// failover. A member that does not match replies to its requests would mistake such a copy for the reply to
 /// another request.
 pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};

@@ -22,19 +22,19 @@ const RUNS_MAX: usize = 96;
 const EVENTS_MAX: u64 = 400_000;
 /// Percentage of runs that start with new random faults instead of a kept plan.
 const FRESH_PLAN_PERCENT: u64 = 10;
-/// Number of runs that are kept as a base for mutations. The runs kept are those that reached the most new states.
+/// Number of runs kept as a base for mutations. Runs that reached more new states are preferred.
 const CORPUS_MAX: usize = 8;
 /// Maximum number of lines in a plan. When a line is added to a full plan, the first line is removed.
 const LINES_MAX: usize = 8;
 
-/// A run that reached new states, and the points where it did.
+/// A run that reached new states, and the points at which it reached them.
 struct CorpusEntry {
     scenario: Scenario,
     new_state_points: Vec<Point>,
 }
 
-/// Runs a campaign, and replaces the plan (and possibly the seed) with the first plan that violates a property, or else
-/// with the last plan that reached a new state.
+/// Runs a campaign, and replaces the plan (and possibly the seed). The new plan is the first that violates a property.
+/// If there is none, it is the last that reached a new state.
 pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
     *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }

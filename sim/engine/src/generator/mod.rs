@@ -78,7 +78,7 @@ impl Profile {
     }
 }
 
-/// One seed out of this many runs a coverage-guided search.
+/// A coverage-guided search is used for one seed out of this many.
 const GUIDED_ONE_IN: u64 = 2048;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;

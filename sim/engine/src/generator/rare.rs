@@ -80,7 +80,7 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Every reply of one kind arrives a second time, by which time its receiver might have restarted and reset its request
+/// Every reply of one kind arrives twice. Between the copies, the receiver might restart and reset its request
 /// numbers. Requests are delayed, so that a new request is in flight when the stale reply arrives.
 fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};

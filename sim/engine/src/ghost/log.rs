@@ -234,7 +234,7 @@ impl Log {
         }
     }
 
-    /// Compares the result of executing `index` with the result of other members. Returns true for the first execution.
+    /// Compares a member's result of executing `index` with the others' results. Returns true for the first execution.
     pub fn execute(&mut self, node: NodeId, index: Index, outcome: Outcome) -> Result<bool, Finding> {
         let slot = self.slot_mut(index)?;
         match slot.outcome {
@@ -322,7 +322,7 @@ impl Log {
         Ok(&mut self.slots[position])
     }
 
-    /// The position of an index in `slots`. The base and everything below it map to a position that does not exist.
+    /// The position of an index in `slots`. Indexes up to the base map to an out-of-range position.
     fn position(&self, index: Index) -> usize {
         usize::try_from(index.0.wrapping_sub(self.base.0 + 1)).unwrap_or(usize::MAX)
     }

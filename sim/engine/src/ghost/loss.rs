@@ -2,8 +2,8 @@
 //! recovery could not identify, or the state in a snapshot.
 //!
 //! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
-//! index, and must report the loss in every promise. This lasts until the commit of every index at which it may have
-//! accepted a batch before its restart.
+//! index, and must report the loss in every promise. These rules apply until all indexes that the member may have
+//! accepted before its restart are committed.
 
 use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;

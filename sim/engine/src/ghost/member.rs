@@ -32,7 +32,7 @@ pub struct MemberModel {
     /// Whether that disk joined an already running cluster. Such a disk votes only once a configuration change
     /// makes it a voter.
     pub has_joined: bool,
-    /// The highest view whose promise is implied by a message that the member has sent. From then on the member must
+    /// The highest promise implied by any message that the member has sent. After sending it, the member must
     /// accept nothing in lower views.
     pub promise_sent: View,
     /// For each reader and epoch: the number of the event at which the latest answer to its `HighWaterAsk` was sent.
@@ -41,7 +41,7 @@ pub struct MemberModel {
     pub heartbeat_acks: BTreeMap<NodeId, (View, u64)>,
     /// The highest request number sent to a peer by any incarnation on this disk.
     request_number: u64,
-    /// The highest request number used by the disks that this disk has replaced. Responses to their requests may still
+    /// The highest request number used by this disk's predecessors. Responses to their requests may still
     /// arrive.
     inherited_request_number: Option<u64>,
     /// The last index covered by the cluster's initial state.
@@ -72,7 +72,7 @@ pub struct Volatile {
     pub last_led_view: Option<View>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
-    /// Reads that arrived before this event were confirmed in an earlier view that the member led. Their answers may be
+    /// The member confirmed all reads from before this event as leader of an earlier view. Their answers may be
     /// sent late, because an answer waits until its client has read earlier answers.
     pub reads_confirmed_before: u64,
     /// All reads that arrived before this event are covered by the latest read index from a leader.

@@ -86,7 +86,7 @@ impl Ghost {
                 self.check_high_water(node, (to, view.epoch()), *high, *commit_index)
             }
             PeerMessage::ReadIndex { index: Some(index), .. } => self.check_read_index(node, to, *index),
-            // The promise in these messages only makes the receiver try a higher view, so it need not be durable.
+            // The promise in these messages need not be durable: it only makes the receiver try a higher view.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { nonce, batch, .. } => {
                 self.check_batch_size(node, batch).and(self.check_request_number(node, nonce.1))
@@ -212,7 +212,7 @@ impl Ghost {
         });
         self.check_snapshot_durable(node, "promises", promise.compacted_below)?;
         // Entries up to the commit index need not be reported one by one. Acceptances in the promised view or above
-        // were made after the promise.
+        // need not be reported at all, because they were made after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
         let until_event = self.member(node).volatile.promised_at(promise.view);
         let scope = ReportScope { from, to: promise.to, below_view: promise.view, until_event, loss: promise.loss };
@@ -443,7 +443,7 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
-    /// The highest event number since which (inclusive) a whole phase 2 quorum has acknowledged `node` in `view`.
+    /// The latest event number such that a phase 2 quorum has acknowledged `node` in `view` at or after that event.
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
         let followed = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),

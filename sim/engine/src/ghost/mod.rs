@@ -78,8 +78,8 @@ pub struct Ghost {
     total_clock_jump: Span,
     log: Log,
     members: Vec<MemberModel>,
-    /// Members whose disk might roll back to an earlier state, each with that state. Such a disk lies about syncs or
-    /// has been copied.
+    /// The saved states to which members' disks might roll back. A disk can roll back if it lies about syncs or has
+    /// been copied.
     rollback_points: Vec<(MemberModel, Log)>,
     /// Members that run on an old copy of their disk and are therefore rejected by their peers. The ghost ignores their
     /// state and messages.
@@ -130,7 +130,7 @@ impl Ghost {
         }
     }
 
-    /// Records that the cluster starts from a backup, which every member has in a durable snapshot.
+    /// Records that the cluster starts from a backup, and that every member holds it as a durable snapshot.
     pub fn begin_from_backup(&mut self, base: Index, log_time: Time, state_hash: u64) {
         self.log.begin(base, Outcome { digest: Batch::noop().digest(), log_time, state_hash });
         self.members.iter_mut().for_each(|member| member.begin(base));
@@ -241,7 +241,7 @@ impl Ghost {
         before.is_some_and(|(before, _)| self.members[usize::from(node.0)].own_view_promised > before.own_view_promised)
     }
 
-    /// Rolls a member back to its saved rollback point, or discards that point.
+    /// Discards a member's rollback point. If `rolls_back` is set, the member first returns to that state.
     pub fn resolve_rollback(&mut self, node: NodeId, rolls_back: bool) {
         let Some(slot) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
         let (member, log) = self.rollback_points.swap_remove(slot);
@@ -265,7 +265,7 @@ impl Ghost {
         self.members[usize::from(node.0)].has_joined
     }
 
-    /// Records that a member now runs on an old copy of its disk, which its peers reject.
+    /// Records that a member's peers reject it, because it now runs on an old copy of its disk.
     pub fn mark_rejected(&mut self, node: NodeId) {
         self.rejected_members.insert(node);
     }

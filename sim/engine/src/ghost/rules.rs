@@ -69,7 +69,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that `epoch` does not give a vote back to a removed disk, whose member might have stopped permanently.
+    /// Checks that a removed disk does not regain its vote in `epoch`: its member might have stopped permanently.
     fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -109,7 +109,7 @@ impl Ghost {
         self.log.holds(node, index, digest) || self.member(node).committed(index) == Some(digest)
     }
 
-    /// Checks that a batch that `node` treats as committed is chosen.
+    /// Checks that a batch is really chosen when `node` treats it as committed.
     pub(super) fn check_chosen(
         &mut self,
         node: NodeId,
@@ -156,7 +156,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that the state hash that `node` has or offers at `index` equals the hash from executing the log.
+    /// Checks a state hash that `node` has or offers. It must equal the hash after executing the log up to `index`.
     pub(super) fn check_state_hash(
         &mut self,
         node: NodeId,
@@ -180,7 +180,7 @@ impl Ghost {
         }
     }
 
-    /// Checks that `node` has a durable snapshot up to `index`, because it relies on one.
+    /// Checks a snapshot up to `index` that `node` relies on. The snapshot must be durable.
     pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Durability);
         let durable = self.member(node).snapshot;
@@ -271,8 +271,8 @@ impl Ghost {
         Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
     }
 
-    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader may have been
-    /// elected yet. A phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock error.
+    /// Checks that a leader may rely on its lease for a read that has just arrived. This requires that no other leader
+    /// has been elected yet, and that the lease still binds a phase 2 quorum even with the worst permitted clock error.
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
@@ -321,8 +321,8 @@ impl Ghost {
     }
 }
 
-/// The minimum real time for which a follower is bound by a lease that it granted, assuming that its clock runs as fast
-/// as the lease's error bound allows.
+/// The minimum real time for which a lease binds the follower that granted it. The worst case is a follower's clock
+/// that runs as fast as the lease's error bound allows.
 fn min_lease_duration(lease: Lease) -> Span {
     let real = u128::from(lease.duration.0) * 1_000_000 / (1_000_000 + u128::from(lease.clock_error_ppm));
     Span(real as u64)

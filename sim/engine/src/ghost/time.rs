@@ -1,15 +1,15 @@
 //! Checks of log time: the timestamps (*stamps*) that leaders assign to batches, how fast they advance, and when
 //! sessions expire.
 //!
-//! A new leader must continue from the log time that results from executing all recovered entries. If it forgets this,
-//! or counts a long sleep as one step, all replicas still agree, so comparing replicas does not reveal the mistake.
+//! A new leader must continue from the log time that results from executing all recovered entries. If it fails to,
+//! or adds a long pause to log time all at once, the replicas still agree. So comparing them does not reveal the bug.
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
 use iosdb_core::{Batch, Index, NodeId, STAMP_STEP_MAX, SessionId, Span, Time, View};
 use std::collections::BTreeMap;
 
-/// Slack for log time: a clock that never repeats a reading gains one nanosecond for each extra reading.
+/// Slack for log time. A node's clock never returns the same time twice, so each repeated reading adds a nanosecond.
 const STAMP_SLACK_NANOS: u64 = 1_000_000;
 
 /// Known stamps, and the latest activity of sessions.
@@ -25,9 +25,10 @@ pub(super) struct Stamps {
     last_stamp: BTreeMap<View, (Index, Time)>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
-    /// Sessions that expired in the batch that a member is currently executing.
+    /// The sessions that each member has expired while executing its current batch.
     expired: Vec<(NodeId, SessionId)>,
-    /// The index at which a restored cluster has started, and the number that session ids use in place of this index.
+    /// For a cluster restored from a backup: the index at which it started, and the number that stands for this index
+    /// in session ids.
     pub(super) restored_start: Option<(Index, u64)>,
 }
 
@@ -157,9 +158,9 @@ impl Ghost {
         format!("clocks at most {} ppm fast{jumps}", self.max_drift_ppm)
     }
 
-    /// Checks the sessions that `node` expired in the batch that `sample` describes. Called at the first execution of
-    /// that batch. Each session must have sent no request for its full lifetime, both in log time and in real time.
-    /// Other activity only extends the lifetime.
+    /// Checks the sessions that `node` expired in a batch, at the first execution of that batch. `sample` holds the
+    /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
+    /// Other activity is ignored here, because it can only delay the expiry.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {

@@ -111,7 +111,7 @@ pub fn current_name(name: &str) -> &str {
     FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, current)| current)
 }
 
-/// The fields of a message that triggers, overrides and keyed choices use.
+/// The message fields used by triggers, overrides and keyed random choices.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Subject {
     pub kind: MessageKind,
@@ -239,7 +239,7 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// The lowest `position` of a *step*, an event that nodes report about themselves. Lower numbers are traffic:
+    /// The lowest `position` of a *step*: an event that a node reports about itself. Lower positions belong to
     /// messages, outputs and disk operations.
     pub const FIRST_STEP: u32 = 83;
 

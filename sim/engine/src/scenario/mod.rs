@@ -130,16 +130,15 @@ pub struct Cluster {
     pub quota_bytes: u64,
     /// Whether the cluster is restored from a backup.
     pub restored: bool,
-    /// Whether the run includes a rolling upgrade: at each start a member runs the newest version or an older one that
-    /// its data directory permits.
+    /// Whether the run includes a rolling upgrade: at each start, a member runs either the newest version or an older
+    /// one that is compatible with its data directory.
     pub upgrades: bool,
     /// The local settings of every member.
     pub options: Options,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
-    /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
-    /// client does not know all members, the ones it knows are stable members, because the others can stay down
-    /// permanently.
+    /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
+    /// that knows only some members is given stable ones, because any other member can stay down permanently.
     pub known_members: u8,
     /// The timeout of one attempt. After it, the client retries with another member.
     pub client_retry: Span,

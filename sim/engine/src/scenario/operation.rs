@@ -355,7 +355,7 @@ impl Workload {
         }
     }
 
-    /// Guesses the expected value for a compare-and-set: one that some client might have written recently. A
+    /// Guesses the expected value for a compare-and-set: a value that some client might have written recently. A
     /// compare-and-set that never matched would test nothing.
     fn guess_expected_value(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let draw = |high, what: u64| {

@@ -82,7 +82,7 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
 }
 
 impl Order {
-    /// The link and the time span in the directive, for validation.
+    /// The link and the delay that the directive specifies, for validation.
     pub(super) fn link_and_delay(self) -> (Option<(Endpoint, Endpoint)>, Span) {
         match self {
             Order::Independent => (None, Span::ZERO),

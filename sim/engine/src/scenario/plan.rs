@@ -41,8 +41,8 @@ pub struct Trigger {
     pub peer: Option<NodeId>,
     /// Selects the n-th event that matches all other fields, counted from 1.
     pub nth: u32,
-    /// `before`: acts before the event takes effect (the message is handed to the network, the input is processed, the
-    /// disk operation begins). `when`: acts right after it, before the node's next output.
+    /// True for `before`: the line acts before the message is handed to the network, the input is processed, or the
+    /// disk operation begins. False for `when`: the line acts right after the event, before the node's next output.
     ///
     /// If the action stops the node, the remaining outputs of its step are never performed.
     pub before: bool,

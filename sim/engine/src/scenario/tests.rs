@@ -136,7 +136,7 @@ fn whitespace_comments_and_explicit_defaults_are_ignored() {
     assert_eq!("ios-scenario 1".parse(), Ok(Scenario::default()));
 }
 
-/// Checks the error for a text with these lines after the header.
+/// Asserts that parsing the header followed by `lines` fails with the message `problem`.
 #[track_caller]
 fn refused(lines: &str, problem: &str) {
     let error = format!("ios-scenario 1\n{lines}").parse::<Scenario>().unwrap_err();

@@ -1,7 +1,7 @@
 //! A scenario as lines of text that can be removed and changed.
 //!
-//! Shrinking works on the text because the text leaves out default values: removing a word resets a setting to its
-//! default, and the size being minimized is that of the text that people will read. A draft need not be a valid
+//! Shrinking works on the text for two reasons. The text leaves out default values, so removing a word resets a setting
+//! to its default. And people will read the text, so its size is the one to minimize. A draft need not be a valid
 //! scenario; parsing shows whether it is.
 
 use crate::scenario::Scenario;
@@ -139,7 +139,7 @@ fn line_without(line: &str, kind: char, removed: u8) -> Option<String> {
                 words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
             }
             None if line.contains(" partition ") || line.starts_with("clocks ") => {}
-            // Lists of links keep their other entries too, but a trigger on the removed member's events cannot stay.
+            // Lists of links keep their other entries too. Any other mention, as in a trigger, drops the whole line.
             None if word.contains('>') && is_link_list(line) => {}
             None => return None,
         }
@@ -156,7 +156,7 @@ fn is_link_list(line: &str) -> bool {
     line.contains(" cut ") || line.contains(" clog ")
 }
 
-/// A word with renumbered names; `None` if it refers to the removed member or client.
+/// Renumbers the members or clients that a word names; `None` if it names the removed one.
 fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     let mut text = String::new();
     let mut rest = word;

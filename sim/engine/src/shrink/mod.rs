@@ -68,7 +68,7 @@ pub struct Shrunk {
     pub runs: u64,
     /// Whether the budget was exhausted before shrinking was complete.
     pub is_budget_exhausted: bool,
-    /// Other oracles that smaller runs violated, each with the first scenario that violated it.
+    /// For each other oracle violated during shrinking: the first scenario that violated it.
     pub other_violations: BTreeMap<Oracle, Scenario>,
 }
 

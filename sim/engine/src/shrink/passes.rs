@@ -144,15 +144,15 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Resizes the cluster to three members, the size that readers expect. Smaller clusters are enlarged too, if they
-    /// still fail afterwards.
+    /// Resizes the cluster to three members, the size that readers expect. A smaller cluster is enlarged, provided
+    /// that the run still fails.
     fn drop_members(&mut self) {
         let mut member = self.best.scenario.cluster.nodes;
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
             member -= 1;
             let remaining = (self.best.scenario.cluster.nodes - 1).to_string();
             let draft = self.best.draft.without_endpoint('n', member).with_setting("cluster", "nodes", &remaining);
-            // Some quorum systems are tied to a cluster size.
+            // Some quorum systems are tied to a cluster size, so retry with majority quorums.
             if !self.attempt(&draft) {
                 self.attempt(&draft.with_setting("cluster", "quorum", "majority"));
             }
@@ -274,8 +274,8 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
     });
 }
 
-/// A new run with at most three members, two clients and ten operations. Every second run keeps the cluster's settings,
-/// in case one of them causes the failure.
+/// A new run with at most three members, two clients and ten operations. Odd-numbered runs keep the original cluster
+/// settings, in case one of those causes the failure.
 pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let fresh = generate(Profile::Swarm, number);

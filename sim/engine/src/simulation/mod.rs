@@ -94,8 +94,8 @@ impl Simulation {
         Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
     }
 
-    /// Runs the scenarios of these seeds on all processors. Returns the run with the lowest seed that violates a
-    /// property.
+    /// Runs the scenarios of these seeds on all processors. Of the runs that violate a property, returns the one with
+    /// the lowest seed.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
@@ -115,7 +115,7 @@ impl Simulation {
         shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())
     }
 
-    /// Describes a run in prose, with the lines of the scenario that its failure depends on.
+    /// Describes a run in prose. If the run fails, also lists the scenario lines that the failure depends on.
     pub fn explain(&self, scenario: &Scenario) -> String {
         story::narrate(&mut self.world(), "this scenario", scenario).text
     }

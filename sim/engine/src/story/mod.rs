@@ -9,7 +9,7 @@ mod narrator;
 use crate::{guard::run_catching_panics, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
 use narrator::Narrator;
 
-/// Scenarios with more lines are not tested line by line; they should be shrunk first.
+/// A scenario is tested line by line only if it has at most this many removable lines. Shrink longer ones first.
 const TRIED_LINES_MAX: usize = 64;
 
 /// The explanation of a run.
@@ -43,7 +43,7 @@ fn header(name: &str, scenario: &Scenario) -> String {
     )
 }
 
-/// The lines of the scenario that the failure depends on.
+/// Describes the violation, and lists the scenario lines that it depends on. Empty if nothing was violated.
 fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {violation}\n\nWhat mattered\n");

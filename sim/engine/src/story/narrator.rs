@@ -23,8 +23,7 @@ const RECENT_EVENTS_MAX: usize = 4000;
 const LAST_STEPS_MAX: usize = 16;
 /// The maximum length of a printed step.
 const STEP_WIDTH: usize = 160;
-/// If fewer steps than this concern the index that a violation mentions, the latest steps of the members that it
-/// mentions are printed, whatever their index.
+/// Steps are filtered by the violation's index only if at least this many match.
 const INDEX_STEPS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
@@ -36,10 +35,10 @@ pub(super) struct Narrator {
     summary: Summary,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
-    /// Members that started since the last sentence, and the time of the first start.
+    /// Members that started for the first time since the last sentence. `first_start` is when the earliest one did.
     started_members: Vec<NodeId>,
     first_start: Time,
-    /// The latest events as trace lines, in case the next one is a violation.
+    /// The latest events as trace lines, kept in case a violation follows.
     recent_events: VecDeque<(Time, String)>,
 }
 
@@ -101,7 +100,7 @@ impl Narrator {
         self.recent_events.push_back((time, event.to_string().trim().to_string()));
     }
 
-    /// Prints the latest events of the members that a violation mentions.
+    /// Prints the latest events of the members named in a violation.
     fn write_last_steps(&mut self, violation: &str) {
         let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());

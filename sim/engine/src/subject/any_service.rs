@@ -17,7 +17,7 @@ pub enum AnyService {
     Other(Box<dyn DynService>),
 }
 
-/// A service that can be copied and emptied without knowing its type.
+/// An object-safe service: a boxed one can be cloned, and can create an empty service of its own type.
 pub trait DynService: Service + Debug + Send + Sync {
     fn clone_box(&self) -> Box<dyn DynService>;
     /// An empty service with the same settings: [`Service::blank`].

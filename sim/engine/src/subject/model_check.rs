@@ -1,8 +1,8 @@
 //! Decides whether the replies of a service agree with a sequential model of it.
 //!
 //! The simulator knows the order in which the log executed the writes. If the service is linearizable, the model gives
-//! the same replies in that order, and every read agrees with some state that the model has between the read's
-//! beginning and its end.
+//! the same replies in that order, and every read agrees with a state that the model passes through while that read
+//! is in progress.
 
 use super::ServiceUnderTest;
 use iosdb_checker::history::Data;
@@ -117,8 +117,8 @@ impl<'a> UnmatchedReads<'a> {
         }
     }
 
-    /// Matches every remaining read that agrees with the state after `count` writes. Matching a read with the earliest
-    /// possible state is best, because later reads must not see an older state than it did.
+    /// Matches every remaining read that agrees with the state after `count` writes. Each read takes the earliest
+    /// possible state. That leaves the most choice to later reads, which must not see an older state.
     fn match_state(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state.
         let mut earliest_end = u64::MAX;

@@ -1,12 +1,14 @@
 //! The abstract state of a cluster: the protocol state without names, numbers and times. Guided generation uses it to
 //! recognise new situations.
 //!
-//! A member's *position* has three parts: whether the member is running; the ranks, among all current promises, of the
-//! views that it leads and has promised; and its acceptance at the first unchosen index. Two moments have the same
-//! abstract state if a member in the same position takes the same kind of step, and the other members have the same
-//! positions, in any order. So a deposed leader that still runs is a new state, and so is a batch accepted in two views
-//! and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction is coarse on purpose:
-//! if nearly every moment were new, searching for new ones would not guide anything.
+//! A member's *position* says whether the member is running, which view it leads, which view it has promised, and in
+//! which view it last accepted a batch at the first unchosen index. Each view is reduced to its *rank*: the number of
+//! higher views among all current promises.
+//!
+//! Two moments have the same abstract state if a member in the same position takes the same kind of step, and the other
+//! members have the same positions, in any order. So a deposed leader that still runs is a new state, and so is a batch
+//! accepted in two views and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction
+//! is coarse on purpose: if nearly every state were new, novelty could not guide the search.
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};

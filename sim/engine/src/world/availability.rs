@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
-//! | in that case, no member of the set keeps refusing for lack of a leader, capacity or disk | the same bound |
+//! | in that case, none of the set keeps refusing requests for lack of a leader, capacity or disk | the same bound |
 //! | a member of the set answers every request | [`World::answer_bound`] |
 //! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
@@ -18,8 +18,8 @@
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
 //! also wait behind a bulk transfer, for a bounded time.
 //!
-//! For requests that need a leader, the rules about answers do not apply to a cluster that commits only one request at
-//! a time, because client retries can overload such a cluster indefinitely.
+//! There is one exception. If a cluster commits only one request at a time, client retries can overload it
+//! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
@@ -35,7 +35,7 @@ const TIMELY_DIVISOR: u64 = 8;
 /// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` in `core/`.
 const RESEND_MAX: u64 = 16;
 /// The number of election timeouts that a forwarded command may wait behind bulk data, first for an index and then for
-/// its execution. This is twice `GRACE` in `core/`.
+/// its execution. This is twice `BULK_GRACE_TIMEOUTS` in `core/`.
 const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
@@ -53,7 +53,7 @@ pub(super) struct Availability {
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
     /// paired with itself) records the disturbances of the members themselves.
     disturbed_until: Vec<Time>,
-    /// The last leader that a phase 2 quorum followed, and when that was observed.
+    /// The most recent leader with a phase 2 quorum of followers, and when it was last seen to have them.
     last_leader: (Option<NodeId>, Time),
     members: Vec<MemberActivity>,
 }
@@ -249,8 +249,8 @@ impl World {
         self.availability.latest_epoch.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
     }
 
-    /// Finds the latest epoch. If it is new, marks every member as disturbed. Otherwise marks the members that have not
-    /// entered it or have no vote.
+    /// Finds the latest epoch. If it is new, marks every member as disturbed. Otherwise marks only the members that are
+    /// still in an earlier epoch or have no vote.
     fn observe_epochs(&mut self, now: Time) {
         let before = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
         let running = || self.processes.iter().filter_map(|process| Some((process.id, process.node.as_ref()?)));
@@ -303,10 +303,14 @@ impl World {
 
     /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
     /// round, its own round, the current read index request, and its own request. Each of the four times out after an
-    /// election timeout, at the next retry. At a leader, each delegate in turn may time out. Requests may also queue.
-    /// The bound allows half an election timeout per window of queued requests, at one request per batch. It uses the
-    /// longest queue seen now or at a waiting request's arrival. Finally, the no-ops that end an epoch are all sent
-    /// together: if they are lost, requests wait until the last no-op is resent.
+    /// election timeout plus at most one retry interval. At a leader, each delegate in turn may time out.
+    ///
+    /// Requests may also queue. The bound assumes one request per batch, and adds half an election timeout for each
+    /// window of queued requests. It uses the current length of the queue, or the length when a waiting request
+    /// arrived, whichever is greatest.
+    ///
+    /// Finally, the no-ops that end an epoch are all sent together. If they are lost, requests wait until the last
+    /// no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|activity| &activity.waiting);
@@ -507,7 +511,7 @@ impl World {
         }
     }
 
-    /// Checks that a member was entitled to refuse all requests of one kind since `first`.
+    /// The member has refused every request of this kind since `first`. Checks that a disturbance justifies this.
     fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {

@@ -11,7 +11,7 @@ use iosdb_core::{
 
 /// The lowest tag of a backup request.
 const FIRST_TAG: u64 = 1000;
-/// Retry delay and retry limit for a member that has no suitable snapshot.
+/// If a member has no suitable snapshot yet, the operator asks again after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 

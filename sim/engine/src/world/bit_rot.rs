@@ -1,4 +1,4 @@
-//! Bit rot: damages bytes that the fault budget allows, and reports to the ghost which facts a disk holds.
+//! Bit rot: damages bytes where the fault budget allows it. Also reports to the ghost which facts a disk holds.
 
 use super::{
     World,

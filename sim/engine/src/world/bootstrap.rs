@@ -40,8 +40,8 @@ impl World {
     }
 
     /// The time of day on the machine of a member. The clocks of different machines differ by as much as weeks, and
-    /// change with each restart. Each value is derived from a multiple of `RESTORE_GAP`; recorded histories omit
-    /// such multiples.
+    /// change with each restart. In microseconds, each value is 1 more than a multiple of `RESTORE_GAP`, so that
+    /// recorded histories can remove the resulting offset from revisions.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gaps = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);

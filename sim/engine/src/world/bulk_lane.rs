@@ -17,7 +17,7 @@ use std::rc::Rc;
 #[derive(Debug)]
 pub(super) struct Lane {
     outbox: Outbox<Rc<(MessageKey, PeerMessage)>>,
-    /// The number of earlier connections.
+    /// Counts the resets of the lane, so that signals from an earlier connection are ignored.
     connection: u32,
 }
 
@@ -27,7 +27,7 @@ impl Lane {
     }
 }
 
-/// A piece that needs a reaction from its receiver, or the acknowledgement of a piece.
+/// A piece or an ack in transit. Only pieces that ask for an ack or announce a backlog are simulated in this way.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneSignal {
     /// The sender and the receiver of the lane.

@@ -35,7 +35,7 @@ pub(super) fn set_caller(mut input: Input) -> Input {
     input
 }
 
-/// Describes the first write in a batch whose caller differs from the caller that it was sent with.
+/// Finds the first write that no longer has its original caller, and describes it.
 fn wrong_caller(batch: &Batch) -> Option<String> {
     batch.commands_with_callers().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };

@@ -43,7 +43,7 @@ pub struct SimClient {
     pub operations_begun: u32,
     /// The number of generated operations begun.
     pub operations_generated: u32,
-    /// Positions in the history of operations that have not ended.
+    /// The operations that have not ended, as positions in the history.
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
@@ -95,13 +95,13 @@ pub struct SimConnection {
     pub endpoint: usize,
     /// The member and its incarnation.
     pub node: (NodeId, IncarnationNumber),
-    /// Whether the member's end is known to be dead, in which case the client has been or will be notified.
+    /// Whether the member's side of the connection is known to be dead. If so, the client has been or will be notified.
     pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub is_closed: bool,
 }
 
-/// The details of an operation that are not in its history entry. A record has the same list position as its entry.
+/// Details that an operation's history entry lacks. The list of records is parallel to the history's operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,

@@ -214,8 +214,8 @@ impl World {
         }
     }
 
-    /// Handles a client's connection attempt. A running member accepts it, and a running machine whose member is down
-    /// refuses it. Otherwise the attempt gets no response.
+    /// Handles a client's connection attempt. A running member accepts it. If the member is down, its machine refuses
+    /// it. There is no response if the machine has no power or the link is blocked.
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let client_end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
@@ -321,8 +321,8 @@ impl World {
                     self.clients[usize::from(client_id)].endpoints[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
-                // The notification may have overtaken the result of the connection attempt. In that case the client's
-                // first request triggers a reset.
+                // The notification may have overtaken the result of the connection attempt. Clear the flag, so that the
+                // client's first request causes another notification.
                 None => return self.connections[connection.0 as usize].is_broken = false,
             },
             Scheduled::ConnectResult { client: (_, incarnation), endpoint, attempt, connection } => {
@@ -411,7 +411,7 @@ impl World {
                 assert_eq!(endpoint.0, client.members.len(), "addresses never change, so none is learned twice");
                 client.members.push(node);
                 // Never shrink the list: an earlier incarnation of the client may still have a connection attempt in
-                // flight for a later endpoint.
+                // flight for an endpoint with a higher number.
                 let length = client.endpoints.len().max(endpoint.0 + 1);
                 client.endpoints.resize(length, EndpointState::default());
                 self.outcome.counters.count(Counter::AddressesLearned);
@@ -654,8 +654,8 @@ impl World {
         self.schedule_client_timer(client_id);
     }
 
-    /// Breaks all connections of a client, including those being opened. `notify` is false if the client's process
-    /// is dead.
+    /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client; it
+    /// is false if the client's process is dead.
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
         self.disconnect_etcd_client(client_id);
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {

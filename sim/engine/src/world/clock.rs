@@ -16,7 +16,7 @@ pub struct Clock {
     rate: u64,
     /// The latest reading.
     last_reading: Time,
-    /// Whether the clock has jumped, so that it may be behind its latest reading.
+    /// Whether the clock has jumped. If so, it may be behind its latest reading.
     has_jumped: bool,
 }
 

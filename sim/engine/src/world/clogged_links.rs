@@ -26,7 +26,8 @@ impl World {
         }
     }
 
-    /// Holds an item at the receiving end of its clogged link. The bound on messages in flight limits the queue.
+    /// Holds an item at the receiving end of its clogged link. The link's limit on messages in flight also bounds
+    /// the number of held items.
     pub(super) fn hold_on_link(&mut self, item: Scheduled) {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
         self.outcome.counters.count(Counter::MessagesStuck);
@@ -45,7 +46,7 @@ impl World {
         }
     }
 
-    /// Schedules the items that waited on links that are no longer clogged. They are delivered now, in order of arrival
+    /// Releases the held items whose links are no longer clogged. They are delivered now, in order of arrival
     /// and before newer messages.
     pub(super) fn release_unclogged(&mut self) {
         let now = self.now();

@@ -9,7 +9,7 @@ use iosdb_core::{
 };
 
 impl World {
-    /// Marks the situations that a node's trace event reveals. Called before the event's consequences are performed.
+    /// Marks the situations that a node's trace event reveals. Called before the ghost and the world record the event.
     pub(super) fn mark_note(&mut self, id: NodeId, note: &Note) {
         match note {
             Note::Leading { recovered, .. } => self.mark_leader(id, *recovered),

@@ -3,7 +3,7 @@
 //! ```text
 //!  submit          operations are queued per file; the first in each queue is *running*
 //!    complete      its writes, and all earlier writes to the same file, are durable
-//!    fail          its writes stay readable, no later sync writes them, a power loss decides their outcome
+//!    fail          its writes stay readable, no later sync writes them, a power loss may lose them
 //!    process crash writes made so far stay readable and *unsynced*; the others were never made
 //!    power loss    each unsynced write is lost, kept or torn independently, in any order
 //! ```
@@ -59,7 +59,7 @@ pub struct CrashDamage {
     pub reordered: bool,
 }
 
-/// Identifies an unsynced write or directory entry, whose outcome a crash decides.
+/// Identifies an unsynced write or directory entry. A crash decides whether it survives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsyncedWrite {
     /// The number of the operation, counted over the whole run from 1.
@@ -269,7 +269,8 @@ impl SimDisk {
         is_new
     }
 
-    /// Whether an operation needs space: a larger file, or, with `entries_need_space`, a new directory entry.
+    /// Whether an operation needs free space. Creating or growing a file always does. Reusing or removing a file does
+    /// only if `entries_need_space` is set.
     pub fn needs_space(&self, op: OpId, entries_need_space: bool) -> bool {
         let Some(operation) = self.pending.iter().find(|operation| operation.op == op) else { return false };
         let id = operation.action.file();
@@ -438,7 +439,7 @@ impl SimDisk {
         self.files.retain(|file| file.id != id);
     }
 
-    /// Makes every entry of the directory that holds `file_id` durable.
+    /// Syncs the directory that holds `file_id`: all its entries become durable.
     fn sync_directory(&mut self, file_id: FileId) {
         let in_same_directory = |id: FileId| std::mem::discriminant(&id) == std::mem::discriminant(&file_id);
         self.files.retain(|file| !(in_same_directory(file.id) && matches!(file.entry, DirEntry::Removed { .. })));

@@ -2,8 +2,8 @@
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
-//! and one for the timer. Deadlines are usually postponed, so the timer may fire early; it is then rescheduled and does
-//! not count as an event.
+//! and one for the timer. A timer stays in the queue when its deadline is postponed, so it may fire early. It is then
+//! rescheduled and does not count as an event.
 
 use super::{
     Moment, World, callers,
@@ -208,7 +208,8 @@ impl World {
         self.step_node(node, Input::Link { peer, up }, None);
     }
 
-    /// Runs one step of a node and performs its outputs. `input_event` is the event that corresponds to the input.
+    /// Runs one step of a node and performs its outputs. `input_event` describes the input, so that plan lines
+    /// can trigger on it after the step.
     pub(super) fn step_node(&mut self, id: NodeId, input: Input, input_event: Option<ProtocolEvent>) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
@@ -500,7 +501,7 @@ impl World {
         effect_of(&self.scenario.overrides[position])
     }
 
-    /// Ends a disk operation. Its writes are durable whether or not the node survives to be notified.
+    /// Ends a disk operation. If it succeeds, its writes are durable even if the node dies before it is notified.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
         let entries_need_space =
@@ -579,8 +580,8 @@ impl World {
         match (fault, failed) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
-                // A paused node may learn of a disk error from the safety phase only when it resumes in the liveness
-                // phase. A healed node must then restart.
+                // A healed node always restarts. It can get here if it was paused when its disk failed in the safety
+                // phase, and has resumed in the liveness phase.
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
@@ -683,7 +684,7 @@ impl World {
     }
 }
 
-/// A number that distinguishes messages between members with equal kind, view and index.
+/// A number that distinguishes peer messages of the same kind, view and index.
 fn distinguishing_number(message: &PeerMessage) -> u64 {
     match message {
         PeerMessage::Heartbeat { round, .. } | PeerMessage::HeartbeatAck { round, .. } => *round,

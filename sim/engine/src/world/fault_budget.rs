@@ -11,14 +11,14 @@
 //!    record was acknowledged.
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
 //!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the liveness
-//!    phase, and everything else can be repaired from there. A disk is clean in three cases: it was never damaged; its
-//!    node started after the damage and found the disk complete; or its node has, since such a start, reported that its
+//!    phase, and everything else can be repaired from there. A disk is clean if it was never damaged. A damaged disk
+//!    becomes clean once its node has restarted, and has either found the disk complete or later reported that its
 //!    log and its state are complete again. So damage may move from node to node, and one node's repair may rely on
 //!    another node's repaired copy. Until they are repaired, damaged nodes answer *unknown*, so safety does not
 //!    depend on this rule. The simulator also checks that recovery finds no damage on a clean disk. If the
-//!    configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the only member that has
-//!    entered an epoch could lose an entry of the previous epoch, and the others cannot commit that entry without this
-//!    member.
+//!    configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the cluster could stall:
+//!    one member enters a new epoch alone and then loses an entry of the previous epoch, and the others cannot commit
+//!    that entry without this member.
 //! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Each write covers three of the
 //!    six slots. The other three are identical, so even with one of them damaged, two identical slots survive a crash
 //!    during the write.
@@ -27,7 +27,7 @@
 //!    with an emptied disk never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum
 //!    finds an intact copy elsewhere. Bootstrapping needs all initial members, so it could never finish if a disk were
 //!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
-//!    holds everything from before that epoch.
+//!    by then it holds everything from before that epoch.
 //!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
@@ -39,25 +39,26 @@
 //!
 //! 6. *An old copy is restored only if no peer or every peer would detect it.* A copy taken in the latest incarnation
 //!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
-//!    used. An older copy makes the member reuse an incarnation number. Peers that do not know this would count the
-//!    member's votes, and a peer that does know cannot undo those votes. Therefore every other running member must have
-//!    seen a later incarnation than the one that starts from the copy. A starting member remembers no incarnations of
-//!    its peers, so the simulator cuts the restored member's power before any other member starts. The restored member
-//!    then hears from every peer that it is outdated and never votes again, so its disk counts as lost under rule 4.
-//!    The restored member must not form a phase 1 quorum alone, because then it would not ask any peer before it serves
-//!    a read.
+//!    used. An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would
+//!    count the member's votes, and a peer that notices cannot undo them. Therefore every other running member must
+//!    have seen a later incarnation than the one that starts from the copy. A starting member remembers no incarnations
+//!    of its peers, so the simulator cuts the restored member's power before any other member starts. The restored
+//!    member then hears from every peer that it is outdated and never votes again, so its disk counts as lost under
+//!    rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any peer before
+//!    it serves a read.
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
-//!    quorums of every configuration that an operator asks for. A configuration stops counting when one of its members
-//!    has left, because then a phase 2 quorum of a later configuration holds everything that the old one decided.
+//!    quorums of every configuration that an operator asks for. The rules ignore a configuration once one of its
+//!    members has left, because then a phase 2 quorum of a later configuration holds everything that the old one
+//!    decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
 //! with every record in them. It is therefore never applied to a file in which the slot of a record is missing or
 //! blank.
 //!
 //! A whole log file may rot whenever rule 2 allows it, whatever its contents: without a header it cannot be mistaken
-//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity still refers to it, so a node
-//! that cannot read it knows what it lost.
+//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to it, so
+//! the node knows what it has lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
 //! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
@@ -88,13 +89,13 @@ pub struct FaultBudget {
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     may_reconfigure: bool,
-    /// The stable members: the stable machines whose disk belongs to the cluster. `stable_machines` also includes the
-    /// stable machines without such a disk.
+    /// Those of `stable_machines` whose disk belongs to the cluster.
     stable_members: NodeSet,
+    /// The machines that the scenario declares stable, whether or not they are members. By default, all machines.
     stable_machines: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
     damaged: NodeSet,
-    /// Nodes whose disk was damaged after their latest start, so that they have not detected it yet.
+    /// Nodes whose disk was damaged after their latest start. They have not detected the damage yet.
     damage_undetected: NodeSet,
     /// Nodes whose disk was damaged and is clean again.
     repaired: NodeSet,
@@ -145,7 +146,7 @@ struct RecordLocation {
     is_slot_blank: bool,
 }
 
-/// Whether every two quorums that must intersect have a common member outside `lying_disks`.
+/// Whether every phase 1 quorum and every phase 2 quorum have a common member outside `lying_disks`.
 pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeSet) -> bool {
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
@@ -309,7 +310,7 @@ impl FaultBudget {
         }
     }
 
-    /// Whether the clean nodes need at least one repaired disk to form a phase 1 quorum.
+    /// Whether the clean stable members form a phase 1 quorum only if repaired disks are counted.
     pub fn relies_on_repairs(&self) -> bool {
         let clean = self.stable_members.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
@@ -369,7 +370,8 @@ impl FaultBudget {
         disk.copy = Some(disk.saved_state());
     }
 
-    /// Whether this member meets the conditions that rule 6 sets for the restored member itself.
+    /// Whether rule 6 allows this member to run on an old copy that its peers reject. The caller checks the rule's
+    /// conditions on the peers.
     pub fn may_reject_old_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
         let is_quorum_alone =
             |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
@@ -414,7 +416,8 @@ impl FaultBudget {
         damage: Damage,
     ) -> RotTarget {
         let disk = &self.disks[usize::from(id.0)];
-        // A rejected old copy must keep the record of its rejection.
+        // A lying disk does not rot (rule 5). Nor does a rejected old copy, which must keep the record of its
+        // rejection.
         if disk.before_lie.is_some() || disk.is_rejected {
             return RotTarget::Forbidden;
         }

@@ -1,8 +1,9 @@
 //! The final check of a run: whether the clients' history is linearizable.
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If a replay in this order
-//! agrees with the model, the clients' answers and real time, that cheaply proves linearizability. A few percent of
-//! the runs, and every run whose replay disagrees, are checked using only the clients' observations.
+//! agrees with the model, the clients' answers and real time, the history is linearizable. This proof is cheap. If the
+//! replay disagrees, the checker searches for an order using only the clients' observations. A few percent of the runs
+//! skip the replay and always search.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};

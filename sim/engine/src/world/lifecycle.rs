@@ -20,7 +20,7 @@ use iosdb_store::{Limits, Store};
 use std::mem;
 
 impl World {
-    /// The member that a target currently refers to.
+    /// The member that a target currently refers to. `it` is the member whose event triggered the plan line.
     pub(super) fn resolve(&self, target: Target, it: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),

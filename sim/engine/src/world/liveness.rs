@@ -3,14 +3,16 @@
 //!
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they keep sending. Their messages may
-//! arrive late or over half-cut links, and must not keep the stable members from making progress. Two kinds of healing
-//! also extend to the other members. Client links heal for all members, because a member that is not stable may lead,
-//! and a client must be able to reach the leader. Also, all members heal if the bootstrap of the cluster was
-//! interrupted, because bootstrap needs every initial member.
+//! arrive late or over half-cut links, and must not keep the stable members from making progress. There are two
+//! exceptions, in which the other members are healed too:
+//! - Their links to clients heal, because any of them may lead, and a client must be able to reach the leader.
+//! - They heal completely if the bootstrap was interrupted, because bootstrap needs every initial member.
 //!
-//! At first clients are silent: the stable members must repair themselves without traffic, and then one of them crashes
-//! (`silence.rs`). Then clients continue. Each of these two parts is limited in simulated time (by the scenario), in
-//! messages (`message_budget.rs`) and in events ([`World::events_max`]). The second part requires the following:
+//! The phase has two parts. In the first, clients are silent: the stable members must repair themselves without
+//! traffic, and then one of them crashes (`silence.rs`). In the second, clients continue. Each part is limited in
+//! simulated time (by the scenario), in messages (`message_budget.rs`) and in events ([`World::events_max`]).
+//!
+//! The second part requires the following:
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - Every claim to the lock ends, and its key is deleted.
@@ -260,7 +262,7 @@ impl World {
             .map(|id| self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied()))
     }
 
-    /// The number of events that the run may have had by now.
+    /// The limit on the number of events up to the current simulated time.
     pub(super) fn events_max(&self) -> u64 {
         EVENTS_BASE + self.now().since(Time::ZERO).0 / 1_000_000_000 * EVENTS_PER_SECOND
     }

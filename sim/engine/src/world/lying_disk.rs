@@ -7,7 +7,7 @@
 //! ```
 //! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
 //! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, nothing reveals it, and the
-//! run continues as after a lie. If the others have seen a later incarnation than the one that starts from the copy,
+//! run continues as after a lie. If the member restarts with a lower incarnation number than the others have seen,
 //! they reject the copy: the member stops itself, is restarted as if by a supervisor, and must refuse to open.
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
@@ -68,8 +68,8 @@ impl World {
     /// Copies a node's data directory while the node runs.
     pub(super) fn copy_disk(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
-        // For a disk that has joined, the incarnations that its peers have seen are unknown: a delayed `Hello` may come
-        // from the disk that it replaced.
+        // A disk that joined the running cluster is never copied. The simulator cannot tell which of its incarnations
+        // the peers have seen, because a delayed `Hello` may come from the disk that it replaced.
         if !self.ghost().is_incarnation_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
@@ -165,7 +165,7 @@ impl World {
         others.all(|other| other.peer_incarnations[usize::from(id.0)] > incarnation)
     }
 
-    /// Whether a node that has opened may run on its disk. On an old copy it may run only if every peer would reject
+    /// Whether the simulator lets a newly opened node run. A node on an old copy runs only if every peer would reject
     /// that copy.
     pub(super) fn may_run(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         match self.processes[usize::from(id.0)].disk_version {
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// Whether a member's disk joined the cluster when it was already running.
+    /// Whether a member's disk joined the cluster after the bootstrap.
     pub(super) fn has_joined(&self, id: NodeId) -> bool {
         self.ghost.as_ref().is_some_and(|ghost| ghost.has_joined(id))
     }

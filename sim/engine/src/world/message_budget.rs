@@ -1,11 +1,16 @@
 //! Limits the number of messages in the liveness phase, in proportion to the remaining work.
 //!
 //! Members have two reasons to send messages. The first is time: per heartbeat, every member may send a few
-//! messages to every other. The second is work. Each of these is one unit of work: an index that a stable member has
-//! yet to execute, a new index, a client operation, an entry in the gap that a new view leaves with
-//! `index_exclusivity`, and an entry that is still in flight. Over 20,000 seeds the busiest run needed 1.1 messages per
-//! member and unit of time or work, and half of all runs needed 0.3 or fewer. A member that replies to every reply, or
-//! retries a request that nobody can answer, exceeds any such budget even if everything gets done in the end.
+//! messages to every other. The second is work. Each of these is one unit of work:
+//! - an index that a stable member has yet to execute
+//! - a new index
+//! - a client operation
+//! - a no-op that a new leader proposes because of `index_exclusivity`
+//! - an entry that is still in flight
+//!
+//! Over 20,000 seeds the busiest run needed 1.1 messages per member and unit of time or work, and half of all runs
+//! needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
+//! request, even if everything gets done in the end.
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
@@ -13,7 +18,7 @@ use iosdb_core::{Index, Time};
 
 /// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
 const MESSAGES_PER_REASON: u64 = 4;
-/// The base allowance of reasons to send, which every run needs to bring up links and elect a leader.
+/// Every run gets this many additional units of work, to bring up links and elect a leader.
 const REASONS_BASE: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
@@ -97,7 +102,7 @@ mod tests {
         let limit = world.messages_max(world.phase_start, world.progress());
         let sent = outcome.sent.total() - world.phase_start.messages_sent;
         assert!(world.phase_start.messages_sent > 0 && sent < limit, "{sent} of {limit}, {:?}", world.phase_start);
-        // The outcome was already returned, so the counters start from zero here.
+        // `run` has moved the outcome out of the world, so the world's message counts are zero again.
         world.phase_start.messages_sent = 0;
         for (count, violated) in [(limit, false), (1, true)] {
             (0..count).for_each(|_| world.outcome.sent.count(MessageKind::Hello));

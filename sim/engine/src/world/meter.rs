@@ -85,7 +85,7 @@ impl World {
     }
 }
 
-/// The cost of an empty check, and the part of it that counts as checking.
+/// The cost of measuring an empty check: in total, and the part that the meter counts as checking time.
 fn measurement_overhead(clock: NanoClock) -> TimeBreakdown {
     const CHECKS: u64 = 10_000;
     let mut meter = Meter::new(clock);

@@ -173,7 +173,7 @@ pub struct World {
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
-    /// A recovery from unsealed disks, which were read in the middle of the run.
+    /// For the rebuild check: a recovery from the unsealed disks, as they were at the end of the safety phase.
     unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
@@ -399,7 +399,7 @@ impl World {
         }
     }
 
-    /// Whether the run only records events of its safety phase, so that its outcome does not matter.
+    /// Whether the run serves only to record the events of its safety phase. If so, its outcome does not matter.
     fn is_recording_only(&self) -> bool {
         self.recording == Some(Recording::Everything)
     }

@@ -23,7 +23,8 @@ use crate::{
 };
 use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
 
-/// Number of counters that distinguish otherwise equal messages. A collision only correlates two decisions.
+/// The size of the hash table that counts repetitions of equal messages. A collision is harmless: it only correlates
+/// two random decisions.
 const ATTEMPT_COUNTERS: usize = 1 << 12;
 
 /// The fields of a message from which random decisions are derived, and against which overrides are matched.
@@ -317,10 +318,10 @@ impl Network {
         self.slowdowns[usize::from(node.0)] = by;
     }
 
-    /// Permanently heals the links among `nodes` and the links of all clients. Overrides and queue limits are dropped
-    /// for every link: an unhealed link may keep losing messages, but must not always lose the same ones. If heartbeats
-    /// kept a short queue full, everything else would be lost while the leader kept its leadership. No protocol can
-    /// make progress under such conditions.
+    /// Permanently heals the links among `nodes` and the links of all clients. Also drops the overrides and queue
+    /// limits of all links, because an unhealed link may keep losing messages but must not always lose the same ones.
+    /// For example, if heartbeats kept a short queue full, the leader would stay in office while all its other messages
+    /// were lost. No protocol can make progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.endpoint_count {
             for to in 0..self.endpoint_count {

@@ -3,10 +3,12 @@
 //! | oracle | holds if |
 //! | --- | --- |
 //! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
-//! | `goodput` | under steady overload, writes executed before their clients time out use half of the bottleneck |
+//! | `goodput` | under steady overload, the goodput is at least half of the bottleneck's rate |
 //! | `resumption` | service resumes within [`RESUME_TIMEOUTS`] election timeouts plus twice the backlog's drain time |
-//! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
+//! | `amplification` | a leader logs a large request once, and no link carries more than a few copies of the requests |
 //! | `memory` | no send buffer overflows, and under steady overload a leader's queue has a bounded drain time |
+//!
+//! Goodput counts only the writes that are executed before their clients time out.
 //!
 //! These oracles apply to runs that have a `load` line and in which no message is lost, late or duplicated. The other
 //! plan lines may only throttle a resource, crash a member, change the members or disconnect a client. After a crash,
@@ -35,16 +37,15 @@ const SAMPLES_PER_TIMEOUT: u64 = 4;
 const RAMP_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
 const MEASURED_TIMEOUTS: u64 = 8;
-/// The number of election timeouts within which service must resume if there is no backlog. It allows a few election
-/// attempts.
+/// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
 const RESUME_TIMEOUTS: u64 = 10;
-/// The maximum work in a leader's queue under steady overload, measured in the election timeouts needed to drain it. It
-/// is based on `DELAY_MAX` in `core/`. The leader can overestimate its rate by a factor of two, because it measures
-/// whole batches and may have only two in flight.
+/// Under steady overload, a leader's queue may hold at most this many election timeouts of work. This is twice
+/// `DELAY_MAX` in `core/src/replica/admission.rs`, because the leader can overestimate its rate by a factor of two: it
+/// measures whole batches and may have only two in flight.
 const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
-/// Only frames and requests of at least this many bytes count. Smaller ones may be resent any number of times.
+/// The `amplification` oracle ignores frames and requests below this size: they may be resent any number of times.
 const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
@@ -66,7 +67,7 @@ pub(super) struct Overload {
     snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
     load: (Time, u64, u64),
-    /// Total bytes of the writes from `load` lines: writes that have begun, writes that have ended, and writes that a
+    /// Three byte totals of the writes from `load` lines: all offered writes, those that have ended, and those that a
     /// leader executed while their client still waited.
     offered_bytes: u64,
     ended_bytes: u64,
@@ -99,7 +100,7 @@ struct Measurement {
     capacity: u64,
     /// Bytes of snapshots that each disk has moved since `from`.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The fewest bytes in the leader's queue in the second half of the measurement. Taking the minimum ignores short
+    /// The minimum size of the leader's queue during the second half of the measurement. The minimum ignores short
     /// bursts.
     min_queued_bytes: u64,
 }
@@ -157,7 +158,7 @@ impl Overload {
         }
     }
 
-    /// Records a proposal. Returns a large request that the same leader has put into another batch before.
+    /// Records a proposal. Returns one of its large requests if the same leader already put it into another batch.
     fn observe_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
         let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
@@ -229,7 +230,7 @@ impl World {
 
     // ---- Stability.
 
-    /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
+    /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and no member stopped.
     fn is_load_the_only_disturbance(&self) -> bool {
         let Overload { has_load_begun, has_crashed, leader_view, .. } = &self.overload;
         self.checks_overload() && *has_load_begun && !has_crashed && leader_view.is_some()
@@ -255,7 +256,7 @@ impl World {
                 return;
             }
             Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
-            // A leader with a throttled disk steps down in favour of a member with a faster one.
+            // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
             Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => {
                 return self.observe_stop();
             }
@@ -264,7 +265,8 @@ impl World {
             }
             _ => return,
         };
-        // A new epoch begins with an election, and competing candidates may campaign a little later.
+        // Two kinds of election are not violations: the one that begins a new epoch, and those that competing
+        // candidates start within one election timeout after a leader opened its window.
         let is_settled =
             |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
         if self.overload.leader_view.is_some_and(is_settled) {
@@ -322,8 +324,8 @@ impl World {
         }
     }
 
-    /// Checks the bytes that clients send, given the size of a new request. A client may try each member, and try each
-    /// again after a refusal.
+    /// Counts a request of size `bytes`, and checks that clients do not send too much in total. The limit allows a
+    /// client to try each member, and to try each again after a refusal.
     pub(super) fn check_request(&mut self, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE_BYTES {
             self.overload.client_bytes += bytes;
@@ -467,8 +469,8 @@ impl World {
     }
 
     /// The bytes that are left to move, and the time that the bottleneck needs for them. Writes that have timed out do
-    /// not count. After a crash the quorum may need a member that must first receive everything, as entries or as a
-    /// snapshot.
+    /// not count. After a crash, the executed writes count too: the quorum may need a lagging member, which must first
+    /// receive them all as entries or as a snapshot.
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
         let Overload { offered_bytes, ended_bytes, goodput_bytes, has_crashed, .. } = self.overload;
@@ -477,7 +479,7 @@ impl World {
         (waiting + catch_up, time_for(waiting, rate).min(deadline) + time_for(catch_up, rate))
     }
 
-    /// Whether bytes might be queued somewhere, so that the bounds of the availability oracle do not hold.
+    /// Whether bytes might be queued somewhere. If so, the bounds of the availability oracle do not apply.
     pub(super) fn has_backlog(&self) -> bool {
         self.rate_without_faults() > 0 && self.overload.has_load_begun && self.overload.backlog != Backlog::None
     }

@@ -59,7 +59,7 @@ impl Recording {
 }
 
 impl Plan {
-    /// Loads a scenario's lines. With a `recording`, the matching events are wanted even if no line waits for them.
+    /// Loads a scenario's lines. Events that match `recording` are treated as if a line waited for them.
     pub fn reset(&mut self, lines: &[Line], recording: Option<Recording>) {
         self.recorded_kinds = recording.map_or(0, Recording::bits);
         self.waiting.clear();
@@ -81,15 +81,15 @@ impl Plan {
         self.reset(&[], None);
     }
 
-    /// Whether any line waits for this kind of event. `before` selects the lines that act before the event, rather than
-    /// after it.
+    /// Whether this kind of event is recorded or a line waits for it. `before` selects the lines that act before the
+    /// event, rather than after it.
     pub fn wants(&self, event: EventKind, before: bool) -> bool {
         let wanted_kinds = self.wanted_kinds[usize::from(before)];
         wanted_kinds != 0 && wanted_kinds & bit(event) != 0
     }
 
     /// The lines that this event triggers, in plan order. `before` selects the lines that act before the event takes
-    /// effect. Each event must be passed once for each value of `before`. `is_leader` describes the event's node.
+    /// effect. Each event must be passed once for each value of `before`. `is_leader` tells if the event's node leads.
     pub fn trigger(&mut self, event: &ProtocolEvent, is_leader: bool, before: bool) -> Vec<(usize, Trigger)> {
         let mut lines = Vec::new();
         // This is called for each event of a recorded run, and usually no line is waiting.

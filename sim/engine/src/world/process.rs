@@ -10,8 +10,8 @@ use super::{
 use crate::subject::AnyService;
 use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
 
-/// Maximum number of items that wait for a paused node: the capacity of its peers' and clients' buffers. Further items
-/// are lost.
+/// At most this many items wait for a paused node; further items are lost. The limit models the capacity of the buffers
+/// of its peers and clients.
 pub const DEFERRED_MAX: usize = 16 * 1024;
 
 /// One member of the cluster.
@@ -50,24 +50,24 @@ pub struct Process {
     pub restart_after_disk_error: Option<Option<Span>>,
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
     pub restart_after_stop: Option<Option<Span>>,
-    /// Whether the machine has no power, so that peers are not notified. False if only the process died.
+    /// Whether the machine has no power, in which case peers are not told of the crash. False if only the process died.
     pub is_powered_off: bool,
     /// The rate error of its clock in parts per million.
     pub skew: i64,
     /// For each peer, the latest incarnation that this member has seen.
     pub peer_incarnations: Vec<Incarnation>,
-    /// The incarnation in which its data directory was copied.
+    /// The incarnation during which a copy of the member's data directory was taken, if there is a copy.
     pub copied_in: Option<Incarnation>,
     /// Whether its disk is current or is an old copy.
     pub disk_version: DiskVersion,
-    /// Whether the machine is a spare: it has no disk of the cluster yet, or its member was removed and has stopped.
+    /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,
 }
 
 /// The effects of faults on a member's machine, as opposed to crashes and pauses of its node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Impairment {
-    /// Set if the next disk operation is to fail. The inner value is the time from the resulting stop until the
+    /// Set if the next disk operation will fail. If the failure stops the node, the inner value is the time until the
     /// restart.
     pub pending_disk_error: Option<Option<Span>>,
     /// Additional latency of every disk operation.

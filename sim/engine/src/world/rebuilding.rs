@@ -37,8 +37,8 @@ impl World {
     /// Stops all members, seals and reads some disks, and checks the recovered state.
     pub(super) fn rebuild(&mut self) {
         if let Some(mut unsealed) = self.unsealed_recovery.take() {
-            // Batches that were not chosen when the disks were read may have been replaced since, so only the final
-            // result is checked.
+            // Only the recovered state is checked, not each batch: a batch that was not yet chosen when the disks were
+            // read may have been replaced since.
             while unsealed.execute_next().is_some() {}
             self.check_recovered_state(unsealed);
         }
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Applies either a process crash or a power loss to all disks, chosen at random.
+    /// Picks a process crash or a power loss at random, and applies it to all disks.
     fn stop_all_disks(&mut self) {
         let choose = self.choose;
         let is_power_loss = choose.chance(500_000, Stream::Sample, &[5]);

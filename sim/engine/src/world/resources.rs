@@ -111,8 +111,8 @@ impl World {
         Some(self.reserve_link_time(link, bytes))
     }
 
-    /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bytes that the send window
-    /// has already limited.
+    /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk lanes, which limit
+    /// their own bytes in flight.
     pub(super) fn reserve_link_time(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let (now, transfer_time) = (self.now(), time_for(bytes, self.bandwidth(link)));
         let drained_at =
@@ -127,8 +127,7 @@ impl World {
         if self.resources.has_limits { self.buffer_frame(link, bytes()) } else { Some(self.now()) }
     }
 
-    /// Schedules the end of a disk operation that begins now. It takes the time to transfer its bytes, plus its
-    /// latency.
+    /// Schedules the end of a disk operation that begins now. Its duration is its transfer time plus `latency`.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
         let (mut transferred_at, position) = (self.now(), usize::from(id.0));
         if self.resources.has_limits {
@@ -188,7 +187,7 @@ impl World {
         self.deliver_to_member(id, item);
     }
 
-    /// Drops the work that waited for a member whose process has ended.
+    /// Drops a member's queued work after its process has ended.
     pub(super) fn free_resources(&mut self, id: NodeId) {
         if self.resources.has_limits {
             self.resources.processors[usize::from(id.0)] = Inbox::default();

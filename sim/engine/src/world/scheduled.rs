@@ -1,4 +1,4 @@
-//! Items of the event queue: everything that is scheduled to happen, unless it is cancelled or its target has
+//! Items of the event queue. Each takes effect at its scheduled time, unless it is cancelled or its target has
 //! restarted.
 
 use super::{
@@ -67,8 +67,8 @@ pub enum Scheduled {
         connection: ConnectionId,
         message_id: MessageId,
     },
-    /// A member learns whether the client accepts more responses (backpressure). The client's state is read when this
-    /// item is processed.
+    /// A member learns whether the client accepts more responses (backpressure). The item does not carry the answer,
+    /// which is read from the client's state when the item is processed.
     Backpressure {
         connection: ConnectionId,
     },

@@ -10,8 +10,8 @@
 //! - every session and lease has expired, unless that takes longer than a fraction of the phase (see `EXPIRY_DIVISOR`).
 //!
 //! Then one stable member crashes. If the others contain a quorum of each phase, it never comes back; otherwise it
-//! restarts. Everything that clients ask for after that must succeed without that member, so after the repair there
-//! must be no data that only this member has.
+//! restarts. All later client requests must succeed without that member, so the repair must not leave it with the only
+//! copy of any data.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -25,8 +25,7 @@ use iosdb_core::{
     service::Service,
 };
 
-/// Sessions and leases must expire within the phase if their time to live is at most the phase's length divided by this
-/// number.
+/// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.
 const EXPIRY_DIVISOR: u64 = 4;
 
 impl World {
@@ -64,7 +63,8 @@ impl World {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first_commit_index.get_or_insert(commit_index);
-            // A repair may need new entries. A leader proposes them only for a reachable voter.
+            // A member that is cut off from the leader need not repair its log: a repair may need new entries, and a
+            // leader proposes them only for a reachable voter.
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
             let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
@@ -98,7 +98,8 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// Crashes one more stable member. With probability 1/2 it is the leader, if stable; else a random one.
+    /// Crashes one more stable member. Half of the time it is the leader, provided that the leader is a stable member.
+    /// Otherwise it is picked at random.
     pub(super) fn crash_once_more(&mut self) {
         let core = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
@@ -107,8 +108,8 @@ impl World {
         let node = leader.unwrap_or(random_member);
         let power = draw(1, 2) == 0 && self.clients_notice_power_loss();
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
-        // The member stays down only if every client knows another stable member, because a client could not learn of
-        // one otherwise.
+        // The member stays down only if every client knows another stable member. A client that knows none would have
+        // nobody to ask for other addresses.
         let knows_another =
             |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
         let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);

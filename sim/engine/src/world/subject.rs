@@ -49,7 +49,7 @@ impl World {
     }
 }
 
-/// Converts an outcome to the form used in the history: the reply is a value.
+/// Converts an outcome to the form used in the history, which stores the reply as an `Answer::Value`.
 pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
     match outcome {
         Outcome::Done { revision, reply } => {

@@ -149,7 +149,8 @@ fn reconfigure_retries_until_the_target_epoch() {
 
 #[test]
 fn a_clogged_link_delivers_in_order_and_at_once() {
-    // Every leader sends to both other members. The links of n0 are clogged from 1200 to 1300 ms.
+    // The links of n0 are clogged from 1200 to 1300 ms. They carry traffic whichever member leads, because the leader
+    // sends to both other members.
     let text = "ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n\
                 at 1200ms clog n0>n1 n1>n0 n0>n2 n2>n0 c0>n0 n0>c0 for=100ms\nrun 2s\n";
     let (mut sent, mut stuck, mut delivered) = (Vec::new(), Vec::new(), Vec::new());
@@ -200,9 +201,9 @@ fn link_overflow_drops_messages() {
 fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
     let pre_votes = |lines: &str| check(&format!("liveness off\n{lines}"), &[]).counters.get(Counter::PreVotes);
     let calm = pre_votes("at 1200ms heal");
-    // One pre-vote starts at once, and its timer restarts from the new time.
+    // A forward jump starts a pre-vote at once, and the timer then restarts from the new clock time.
     assert!(pre_votes("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > calm);
-    // No messages arrive, and for half a second no clock advances.
+    // All links between members are cut. A backward jump freezes each clock, so fewer pre-votes start during the cut.
     let cut = "at 1200ms cut n0>n1 n1>n0 n0>n2 n2>n0 n1>n2 n2>n1 for=600ms";
     let freeze_clocks: String = (0..3).map(|node| format!("\nat 1200ms jump n{node} -700ms")).collect();
     assert!(pre_votes(&format!("{cut}{freeze_clocks}")) < pre_votes(cut));
@@ -266,7 +267,8 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
-    // The restore is refused: the others have seen the incarnation that would start from the copy, but no later one.
+    // After only one restart, the simulator refuses to restore the copy, because the peers could not detect it. They
+    // have seen the incarnation that would start from the copy, but no later one.
     let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
@@ -283,7 +285,7 @@ fn detects_start_from_rejected_old_copy() {
 #[test]
 fn a_full_disk_still_accepts_writes_to_allocated_space() {
     use Counter::*;
-    // With small segments n1 soon needs another one, falls behind, and catches up once there is space.
+    // Segments are small, so n1 soon needs a new segment. It falls behind, and catches up once there is space.
     let counters_of = |lines: &str| {
         let cluster = "cluster clients=2 segment_records=16 segment_bytes=700000 snapshot_interval=4";
         let text = format!(
@@ -548,8 +550,8 @@ fn swarm_seeds_inject_every_kind_of_fault() {
     panic!("never injected: {never_injected:?}");
 }
 
-/// Covers every pair of quorum sizes whose quorums intersect, for one to seven members, each under a swarm plan for
-/// that cluster size.
+/// Covers clusters of one to seven members, and every pair of quorum sizes with Q1 + Q2 > n. Each pair runs a swarm
+/// scenario that was generated for its cluster size.
 #[test]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
@@ -572,9 +574,9 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     }
 }
 
-/// The first leader's clock runs slow and its followers' clocks run fast. It is partitioned off together with a client
-/// that reads, while another client writes through the next leader. If the clock errors are within the lease's bound,
-/// no read is stale. If they exceed it, a read is stale and the checker finds it.
+/// The first leader's clock runs slow and its followers' clocks run fast. That leader is partitioned off together with
+/// a reading client, while another client writes through the next leader. If the clock errors are within the lease's
+/// bound, no read is stale. If they exceed it, a read is stale and the checker finds it.
 #[test]
 fn lease_is_safe_only_within_its_clock_error_bound() {
     let mut first_leader = String::new();

@@ -205,7 +205,7 @@ impl World {
     }
 }
 
-/// Slot records are left out because they repeat the records they describe.
+/// Whether a fact appears in the trace. Slots are left out because they only repeat the records that they describe.
 fn is_traced(fact: &Fact) -> bool {
     !matches!(fact, Fact::Slot { .. })
 }

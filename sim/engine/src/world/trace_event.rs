@@ -135,7 +135,7 @@ pub enum TraceEvent {
         /// readable.
         power: bool,
     },
-    /// The effect of a power loss on all unsynced writes. Follows `Crashed`.
+    /// What a power loss did to the unsynced writes. This event follows `Crashed`.
     PowerLost {
         node: NodeId,
         crash_damage: CrashDamage,
@@ -259,8 +259,8 @@ pub enum TraceEvent {
         /// The extra delay of each listed link; all others have none.
         delays: Vec<((Endpoint, Endpoint), Span)>,
     },
-    /// A fault of a member took effect or ended. If programs that read the trace must recognise a fault, that fault has
-    /// its own variant instead.
+    /// A fault of a member took effect or ended. This variant describes the fault only as text; a fault that programs
+    /// must recognise has its own variant.
     Fault {
         node: NodeId,
         text: FaultText,

@@ -190,8 +190,8 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// Checks a watch that has ended. A refusal is valid only if events that the watch has not received yet were
-    /// compacted; the client then restarts the watch.
+    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted; the client
+    /// then restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;

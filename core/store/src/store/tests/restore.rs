@@ -1,4 +1,4 @@
-//! Tests of restoring a store: where its counters continue, what happens to leases, and what a backup contains.
+//! Tests of restoring a store: the new values of its counters, what happens to leases, and what a backup contains.
 
 use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};
@@ -144,7 +144,7 @@ fn revisions_continue_above_backup_despite_wrong_clock() {
 
 #[test]
 fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
-    // The second id is the one at which the restored cluster's lease counter starts.
+    // `NOON_MICROS` is also the first value of the restored cluster's lease id counter.
     for old in [LeaseId(7), LeaseId(NOON_MICROS)] {
         let mut machine = restart_from(&state(old), RestoredLeases::Keep, NOON_MICROS);
         let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);

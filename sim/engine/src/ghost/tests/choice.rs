@@ -166,8 +166,7 @@ fn detects_leading_a_foreign_or_reused_view() {
     }
 }
 
-/// A batch that is not chosen yet can still become chosen if the members that have accepted it, plus those that can
-/// still accept it, form a quorum.
+/// A batch can still become chosen if each member of some quorum has accepted it or can still accept it.
 #[test]
 fn detects_conflict_with_batch_that_may_still_be_chosen() {
     let (old, new) = (view(1, N0), view(2, N2));
@@ -196,8 +195,8 @@ fn detects_unconfirmed_leader_read() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    // Each case gives the events between the read's arrival and its answer (a heartbeat acknowledgement, a restart),
-    // and the tag in the answer.
+    // Each case gives the view that n1 acknowledges after the read arrives (if any), whether n0 restarts before it
+    // answers, and the tag in the answer.
     for (followed, restarts, tag, valid) in [
         (Some(view), false, 5, true),
         (None, false, 5, false),
@@ -397,8 +396,8 @@ fn detects_inconsistent_or_unrequested_reply() {
 
 #[test]
 fn detects_log_time_that_runs_fast_or_backward() {
-    // Each case is the log time in milliseconds after one second of real time. Clocks are at most 1000 ppm fast, with
-    // a millisecond of slack.
+    // Log time starts at 100 ms. Each case gives its value in milliseconds after one second of real time. Clocks are at
+    // most 1000 ppm fast, and the check allows one more millisecond of slack.
     for (log_time, valid) in [(1_000, true), (1_101, true), (1_103, false), (99, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -443,8 +442,8 @@ fn each_stamp_is_at_most_one_step_above_the_previous_one() {
         test.chooses(1, 100);
         test.now = test.now + Span::secs(2);
         test.applies(N0, 1, 100, Span::millis(100), 0);
-        // The same rule holds within one view and across a change of view whose new leader has executed the first
-        // index.
+        // The rule holds within one view (`test`) and across a view change (`next`). In `next`, the new leader starts
+        // from the log time after index 1.
         let second = view(2, N1);
         let mut next = Fixture::with_leader(N0, N1, 1);
         next.chooses(1, 100);

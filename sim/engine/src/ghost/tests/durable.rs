@@ -165,7 +165,7 @@ fn a_promise_need_not_report_proposals_of_its_own_view() {
     }
 }
 
-/// A promise waits for its sync. Records that become durable meanwhile need not be part of it.
+/// A promise is sent only after it is synced. It need not report records that become durable during that wait.
 #[test]
 fn promise_must_report_only_earlier_commits() {
     for (recorded_before, valid) in [(true, false), (false, true)] {
@@ -186,7 +186,7 @@ fn promise_must_report_only_earlier_commits() {
 }
 
 /// Swarm seed 1081369: with a slow disk, a promise was sent only after the node had promised a higher view as well. The
-/// rule wrongly required it to include records that had become durable in between.
+/// check wrongly required the first promise to report records that had become durable between the two promises.
 #[test]
 fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
     for (recorded_between, valid) in [(true, true), (false, false)] {

@@ -189,8 +189,8 @@ impl Argument for Shift {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Round(pub u64);
 
-/// Members ignore views with a higher round than [`View::ROUND_MAX`]. This limit is lower, to leave enough rounds for
-/// the rest of a run.
+/// The highest round that a scenario may use. It leaves enough rounds for the rest of the run, because members ignore
+/// views with a round above [`View::ROUND_MAX`].
 const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
 
 impl Argument for Round {

@@ -77,7 +77,7 @@ faults! {
     /// Requests an orderly shutdown. A leader hands over its leadership first. `restart_after` counts from the end of
     /// the shutdown.
     "stop" Stop { node: Target, restart_after: Option<Span> }
-    /// An operator tells a node to hand over its leadership, to a given node or to a successor that it chooses.
+    /// An operator tells a node to hand over its leadership. Without `to`, the node chooses its successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
     /// Starts a node that is down. It has no effect on a running node.
     "restart" Restart { node: Target }
@@ -120,15 +120,17 @@ faults! {
     /// be a stable member. Without `disk beyond=on` this fault has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
-    /// undoes every write made since the fault began. Only allowed while any two quorums that must intersect share a
-    /// member other than this one.
+    /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
+    /// without this member.
     "lie" Lie { node: Target }
     /// Copies the node's data directory as a reader would see it at that moment.
     "copy" CopyDisk { node: Target }
     /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. This is
-    /// allowed in two cases. Either the restore is undetectable, and any two quorums that must intersect share a
-    /// member other than this one. Or every other running member knows a later incarnation of the node. In the second
-    /// case the node has to stop itself, so it cannot be a stable member.
+    /// allowed in two cases:
+    ///
+    /// - The restore is undetectable, and the quorums would still intersect as required without this member.
+    /// - Every other running member knows a later incarnation of the node. The node then has to stop itself, so it
+    ///   cannot be a stable member.
     "restore" RestoreDisk { node: Target }
     /// Sets the rate error of the node's clock.
     "skew" Skew { node: Target, ppm: Ppm }
@@ -149,7 +151,7 @@ faults! {
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, by: Shift, fault_duration: FaultDuration }
 
-    /// An operator queries the status of a node, and sends it requests that the node must refuse.
+    /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }
     /// The node reports wrong hashes of its state, as if its memory were damaged.
     "miscount" Miscount { node: Target, fault_duration: FaultDuration }

@@ -1,4 +1,4 @@
-//! Requirements of a fault on its scenario, beyond the checks of its individual arguments.
+//! What each fault requires of its scenario, beyond valid individual arguments.
 
 use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
 use crate::scenario::{Order, Scenario, check};

@@ -1,4 +1,4 @@
-//! The rules for claims (locks, leadership and semaphore permits), checked against what applications believe and
+//! The rules for claims (locks, leadership and semaphore permits), checked against what clients believe and
 //! against the changes of the store.
 //!
 //! - The number of clients that believe they hold a claim never exceeds the number of permits.
@@ -18,7 +18,7 @@ use iosdb_store::{
 };
 use std::collections::BTreeMap;
 
-/// The claims as applications see them, and as the store has executed them.
+/// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
 pub struct ClaimLog {
     /// For each holder: the last report that it received. The entry is removed when the client stops holding or dies.

@@ -43,10 +43,10 @@ const CLAIM_NAME: &str = "lock";
 const QUEUE_PREFIX: &[u8] = b"lock/";
 /// The key that holders write.
 const GUARDED_KEY: &[u8] = b"guarded";
-/// Each recipe numbers its operations and watches within a range of this size, and is identified by the first number of
-/// its range.
+/// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
+/// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
-/// The start of the first range, which belongs to a client's observer. The ranges of the client's claims follow.
+/// The start of the first id range. That range belongs to a client's observer; the ranges of its claims follow.
 const OBSERVER_ID: u64 = 1 << 40;
 /// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
 const WRITE_ID: u64 = ID_RANGE_SIZE - 1;
@@ -306,8 +306,8 @@ impl World {
         id
     }
 
-    /// With `claim_faults=on`, some requests time out early and may still take effect later. Some proclamations are
-    /// refused, as by a store that has reached its quota.
+    /// Converts a recipe's request into an input for the client. With `claim_faults=on`, some requests time out early
+    /// and may still take effect later, and some proclamations are refused as if the store had reached its quota.
     fn submit_for_recipe(
         &mut self,
         client_id: u8,
@@ -363,8 +363,8 @@ impl World {
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
-                // A lost lease is checked only if the scenario sets its TTL. A random TTL might be shorter than any
-                // round trip.
+                // Losing a lease can be a violation only if the scenario sets the TTL. A random TTL might be shorter
+                // than any round trip.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
@@ -475,8 +475,8 @@ impl World {
         })
     }
 
-    /// Makes holders release their claims once the cluster has healed. With a long `lease`, a waiter could wait for a
-    /// dead holder beyond the end of the run, so waiters give up too.
+    /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give
+    /// up too, because a dead holder's lease could outlast the run.
     pub(super) fn release_claims(&mut self) {
         let has_long_lease = self.scenario.workload.lease > Span::ZERO;
         for client_id in 0..self.scenario.cluster.clients {
@@ -508,7 +508,7 @@ impl World {
     }
 }
 
-/// Whether a request replaces the value of a leader. Only such requests compare the revision of the last write.
+/// Whether a request proclaims a new value for a leader. No other request compares a key's modification revision.
 fn is_proclamation(payload: &[u8]) -> bool {
     let Some(Operation::If { compares, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
     compares.items().any(|compare| matches!(compare.target, iosdb_store::Target::Modified(_)))

@@ -14,7 +14,7 @@ fn configuration(quorum: QuorumSpec) -> Configuration {
     Configuration::new(ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() }).unwrap()
 }
 
-/// A fault budget in which every disk is formatted, and n0 has accepted a no-op at index 1, including its slot.
+/// A fault budget in which every disk is formatted, and holds an accepted no-op at index 1 with its id slot.
 fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let configuration = configuration(quorum.clone());
     let mut budget = FaultBudget::default();
@@ -38,7 +38,7 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     budget
 }
 
-/// Runs a journal until it has nothing left to do, including the id slots that it writes when idle.
+/// Runs a journal until it has written everything, including the id slots that it writes only when idle.
 fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
     let (mut out, mut now) = (Vec::new(), Time::ZERO);
     for _ in 0..20 {

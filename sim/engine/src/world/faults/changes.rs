@@ -60,7 +60,7 @@ impl World {
         Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
     }
 
-    /// Asks for the change that carries out `edit`, if a change is needed. Half of the requests go to a random member,
+    /// Requests the configuration change for `edit`, if one is needed. Half of the requests go to a random member,
     /// which forwards them to the leader.
     pub(super) fn request_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {

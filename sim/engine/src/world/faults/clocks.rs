@@ -2,8 +2,8 @@
 //!
 //! A node never sees its machine's clock go back, because its driver passes in a strictly monotonic time. After a jump
 //! backward, time stands still for the node: timers are late, and leases and grants last longer than they should. A
-//! jump forward is visible: timers are early, log time jumps too if the node leads, and sessions expire. Both kinds of
-//! jump exceed the clock error that a lease assumes, so no scenario combines jumps and leases.
+//! jump forward is visible: timers fire early. If the node leads, log time jumps too, and sessions expire. Both kinds
+//! of jump exceed the clock error that a lease assumes, so no scenario combines jumps and leases.
 
 use super::{Fault, Occurrence};
 use crate::{

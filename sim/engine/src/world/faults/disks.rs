@@ -88,8 +88,8 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.is_disk_blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // Hold the notification for a paused node. In the event queue it would overtake older notifications if the
-            // pause ends at this instant.
+            // If the node is paused, defer the notification. In the event queue it could overtake older, deferred
+            // notifications if the pause ended at this instant.
             if process.paused {
                 process.deferred.push(event);
             } else {

@@ -60,8 +60,7 @@ impl World {
             }
         }
         if wanted.intersection(members).is_empty() {
-            // The leader must hand over to a member that stays. No current member stays, so the leader is not removed
-            // yet.
+            // All current members are leaving, so the leader has nobody to hand over to yet. Remove it in a later step.
             remove.remove(roster.node);
         }
         let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;

@@ -30,8 +30,8 @@ pub(crate) trait Fault: fmt::Debug {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
     /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::FaultDuration) field; faults without
-    /// that field never end automatically. `last` is false if the fault recurs. Returns whether the fault can still
-    /// recur: a heal ends a recurring partition permanently.
+    /// that field never end automatically. `last` is false if another occurrence is planned. Returns whether the
+    /// fault can still recur; for example, a partition cannot recur after a `Heal`.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
         unreachable!("{self:?} has no duration, so it cannot end")
     }
@@ -103,7 +103,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
 }
 
 impl World {
-    /// Executes a line of the plan, unless the safety phase is over.
+    /// Executes a line of the plan, unless the safety phase is over. `it` is the member whose event triggered the line.
     pub(super) fn run_plan_line(&mut self, line: usize, it: Option<NodeId>) {
         if self.phase != Phase::Safety {
             return;

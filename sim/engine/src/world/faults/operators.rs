@@ -16,7 +16,7 @@ use iosdb_core::{
 };
 use iosdb_store::Operation;
 
-/// The tag of every transfer command.
+/// The tag of every request to transfer leadership.
 pub(super) const TRANSFER_TAG: u64 = 0;
 /// A key that is longer than any store accepts.
 const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
@@ -69,8 +69,8 @@ impl World {
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 
-    /// Records the outcome of a transfer. Also checks that none of the operator's reads gets a result, because they are
-    /// all invalid.
+    /// Handles a response to the operator: records the outcome of a leadership transfer, or continues a backup. All of
+    /// the operator's reads are invalid, so a read result is a violation.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
             // A service other than the store might accept this payload.
