@@ -1,4 +1,4 @@
-//! `sim failover`: compares the times of the failovers of a sweep with committed figures.
+//! `sim failover`: compares the failover times of a sweep with the reference figures in the repository.
 
 use crate::{
     EXIT_OK, EXIT_VIOLATION,
@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The committed figures, relative to the root of the workspace.
+/// The path of the reference figures, relative to the root of the workspace.
 pub const FIGURES_FILE: &str = "sim/failover.toml";
 const FIGURES_HEADER: &str = "\
 # Times of failovers in election timeouts. `.ci/run` compares seeds 0..2000 with them.
@@ -27,12 +27,12 @@ const FIGURES_HEADER: &str = "\
 ";
 /// The seeds that run if no report is given.
 const SEEDS: Range<u64> = 0..2000;
-/// The factor by which a median may differ from its figure. A change of the generator draws other seeds, so the factor
-/// is well above the difference between two ranges of seeds.
+/// The factor by which a measured median may differ from its reference figure. Changing the scenario generator is like
+/// running other seeds, so the factor is well above the difference between two ranges of seeds.
 const MEDIAN_TOLERANCE: f64 = 1.3;
 /// The same for a 99th percentile, which depends on a handful of runs.
 const P99_TOLERANCE: f64 = 2.0;
-/// With fewer samples, the tolerances do not cover chance.
+/// With fewer samples, random variation could exceed the tolerances.
 const SAMPLES_MIN: u64 = 200;
 
 #[derive(Args)]

@@ -1,10 +1,10 @@
-//! The share of seeds in which each oracle must check something. An oracle whose conditions hardly ever hold passes
-//! every sweep and proves little.
+//! Each oracle has a *floor*: the minimum share of seeds in which it must check something. An oracle whose
+//! preconditions hardly ever hold passes every sweep and proves little.
 
 use crate::report::Summary;
 use iosdb_sim::Oracle;
 
-/// The floor in percent. It leaves room for changes of the generator, which draw other seeds.
+/// The floors leave a margin, because a change to the generator gives each seed a different scenario.
 fn floor_percent(oracle: Oracle) -> f64 {
     match oracle {
         Oracle::Availability => 70.0,
@@ -13,10 +13,10 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         Oracle::Etcd => 33.4,
-        // Only seeds with a load and without lost messages.
+        // Checked only in seeds that have a load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,
         Oracle::Goodput | Oracle::Memory => 0.7,
-        // Checked in a sample of the seeds, because they double the cost.
+        // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
         _ => 70.0,
@@ -24,7 +24,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
 }
 
 /// A table of each oracle's share of seeds, and whether all shares reach their floor. Profiles exercise different
-/// oracles, so the report with the highest share counts.
+/// oracles, so each oracle is judged by its highest share in any report.
 pub fn table(reports: &[Summary]) -> (String, bool) {
     let mut text = format!("{:<18}{:>16}{:>9}\n", "oracle", "checked in seeds", "floor");
     let mut reaches_all = true;

@@ -1,4 +1,4 @@
-//! Sends the requests of the load through etcd's protocol, and translates the responses for the history.
+//! Sends the workload's requests over etcd's protocol, and translates the responses for the history.
 
 use bytes::Bytes;
 use iosdb::EtcdClient;
@@ -76,7 +76,7 @@ impl FailoverClient {
     }
 }
 
-/// Sends a single verb with its own method, and several verbs as a transaction. Returns one response for each verb.
+/// Sends a single verb by its own gRPC method, and several verbs as a transaction. Returns one response per verb.
 fn send(
     connection: &mut EtcdClient,
     verbs: &[Verb],
@@ -190,7 +190,7 @@ fn metadata(pair: &KeyValue) -> Metadata {
     Metadata { created, modified, version: pair.version.cast_unsigned() }
 }
 
-/// The number that a history uses for a revision.
+/// Converts a revision to the number of changes up to it, which is what a history records.
 fn changes(revision: i64) -> u64 {
     change_count(Revision(revision.cast_unsigned()))
 }

@@ -1,9 +1,9 @@
 //! A model of a file system that guarantees nothing but what was synced.
 //!
 //! Every change belongs to one inode, and only a sync of that inode makes the change durable. Data and length belong to
-//! the file, and a name belongs to its directory. A new file also needs a sync of its own, or else its name leads
-//! nowhere. A power loss keeps any subset of the other changes, and any subset of the sectors of a write. A rename is
-//! atomic.
+//! the file, and a name belongs to its directory. A new file also needs a sync of its own, or the file may be lost even
+//! if its name is durable. A power loss keeps an arbitrary subset of the unsynced changes, and may keep only some
+//! sectors of an unsynced write. A rename is atomic.
 
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -47,7 +47,7 @@ pub enum Survival {
     Torn(u64),
 }
 
-/// Relative paths, each with the content of its file, or with `None` for a directory.
+/// A directory tree. Maps each relative path to the file's content, or to `None` for a directory.
 pub type Image = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 /// One state of the file system.

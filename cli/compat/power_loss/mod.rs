@@ -1,9 +1,9 @@
-//! Power loss in the real disk layer, in the manner of ALICE and CrashMonkey.
+//! Tests the real disk layer against power loss, in the manner of ALICE and CrashMonkey.
 //!
-//! `strace` records the system calls of the unchanged program `ios`, so no file operation can bypass the test. A
+//! `strace` records the system calls of the unmodified program `ios`, so no file operation can bypass the test. A
 //! [model](file_system) replays each prefix of the calls, and drops changes that were not synced. The real code then
-//! opens each resulting directory, and must find everything that was acknowledged. Some tests first kill the process at
-//! each sync and repeat the command, because the second process sees unsynced changes as if they were durable.
+//! opens each resulting directory, and must find everything that was acknowledged. Some tests also simulate a kill at
+//! each sync and then repeat the command, because the second process may mistake unsynced changes for durable ones.
 
 mod file_system;
 mod recording;
@@ -28,9 +28,9 @@ use std::{
 const N0: NodeId = NodeId(0);
 /// The data directory. Its two ancestors do not exist at first either.
 const DATA: &str = "var/lib/ios";
-/// A few writes fill a segment and cause a snapshot, so that files are created, reused and removed.
+/// With these settings, a few writes fill a segment and cause a snapshot, so files are created, reused and removed.
 const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
-/// The fact that a command has succeeded.
+/// The fact that is acknowledged when a command exits successfully.
 const DONE: Option<&str> = Some("done");
 
 /// A cluster of one, and a directory whose history is recorded.
@@ -55,7 +55,7 @@ impl Machine {
         (machine, recording)
     }
 
-    /// A command for the recorded data directory.
+    /// An `ios` command that works on the recorded data directory.
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.cluster.command(arguments);
         command.arg("--data").arg(self.root.join(DATA));
@@ -68,7 +68,7 @@ impl Machine {
         member
     }
 
-    /// Runs the member for `count` writes, and acknowledges each key.
+    /// Starts the member, writes `count` keys, and stops it. Records each key as acknowledged once its write returns.
     fn serve(&self, recording: &mut Recording, prefix: &str, count: usize) {
         let (mut member, mut client) = (self.start(), self.client());
         for key in (0..count).map(|number| format!("{prefix}{number}")) {
@@ -100,7 +100,8 @@ fn genesis() -> Configuration {
     Configuration::new(ConfigurationDraft { members: vec![N0], ..Default::default() }).unwrap()
 }
 
-/// The configuration after an edit of `[cluster]`. With it, a member starts only if it has recorded its genesis.
+/// The configuration after an operator has edited `[cluster]`. A member can start with it only if the original
+/// (genesis) configuration is recorded on its disk.
 fn edited_configuration() -> Configuration {
     Configuration::new(ConfigurationDraft { session_ttl: Span::secs(77), ..genesis().draft().clone() }).unwrap()
 }
@@ -109,8 +110,8 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
     if condition { Ok(()) } else { Err(error.to_owned()) }
 }
 
-/// Opens the data directory below `root`. `ios fsck` may find only a torn copy of the identity or a torn genesis, which
-/// the next start rewrites.
+/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy of the identity and a torn
+/// genesis are tolerated, because the next start rewrites them.
 fn open(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));
@@ -138,7 +139,8 @@ fn require_keys(root: &Path, configured: &Configuration, keys: &[&str]) -> Resul
     keys.iter().find(is_lost).map_or(Ok(()), |key| Err(format!("the key {key} is lost")))
 }
 
-/// Once a member has served, its operator may edit `[cluster]`.
+/// Checks that the acknowledged keys survive. If there are any, the node starts with an edited configuration, because
+/// an operator may edit `[cluster]` once the member has served a request.
 fn verify_writes(root: &Path, keys: &[&str]) -> Result<(), String> {
     require_keys(root, &if keys.is_empty() { genesis() } else { edited_configuration() }, keys)
 }
@@ -153,7 +155,7 @@ fn assert_safe(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Checks `run`, and then for each of its syncs: the process is killed there, and `run` is repeated.
+/// Checks `run` against power loss. Then, for each crash point, simulates a kill there, repeats `run` and checks again.
 fn assert_safe_with_kills(
     mut recording: Recording,
     run: impl Fn(&mut Recording),
@@ -294,7 +296,7 @@ fn a_member_that_has_served_without_a_journal_never_starts_again() {
     });
 }
 
-// ---- Syncs that are not for durability.
+// ---- Syncs with a purpose other than durability.
 
 /// One long sync would stall the group commits on the same disk.
 #[test]
@@ -312,7 +314,7 @@ fn new_segments_and_backups_are_synced_in_pieces() {
     assert!(recording.unsynced_bytes_max() < 10 << 20);
 }
 
-/// Only a sync waits for the device, so an idle member would not notice without it that its disk hangs.
+/// Only a sync waits for the device. Without syncs, an idle member would not notice that its disk hangs.
 #[test]
 fn an_idle_member_syncs_its_directory() {
     let (machine, mut recording) = Machine::formatted(SMALL_FILES);

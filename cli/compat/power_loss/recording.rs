@@ -1,6 +1,6 @@
 //! Records how real processes change one directory, and computes the states that a power loss can leave there.
 //!
-//! A *position* is an offset into the concatenated traces of all recorded processes. It serves as the time.
+//! A *position* is an offset into the concatenated traces of all recorded processes. It serves as a timestamp.
 
 use super::{
     file_system::{Effect, FileSystem, Inode, Survival, read_image, write_image},
@@ -19,7 +19,7 @@ use tempfile::NamedTempFile;
 
 /// The lock file holds only a process id and is never synced, so the model leaves it out.
 const LOCK: &str = "LOCK";
-/// The number of states with random and torn changes at each crash point.
+/// How many random states are tried at each crash point. In them, each unsynced change is lost or torn.
 const RANDOM_STATES: usize = 2;
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ pub struct Recording {
     /// What processes see: the state with all changes.
     page_cache: FileSystem,
     descriptors: BTreeMap<usize, Descriptor>,
-    /// What the user was told so far, with the positions.
+    /// The facts acknowledged to the user so far, each with the position at which that happened.
     acknowledgements: Vec<(usize, String)>,
     /// The first change that was not durable when its thread reported completion.
     early_completion: Option<String>,
@@ -98,13 +98,13 @@ impl Recording {
         Self { root: root.to_owned(), ..Self::default() }
     }
 
-    /// Records a command that must succeed. Its exit acknowledges `fact`.
+    /// Records a command that must succeed. When it exits, `fact` counts as acknowledged.
     pub fn run(&mut self, command: &Command, fact: Option<&str>) {
         self.finish(Running::start(command));
         self.acknowledgements.extend(fact.map(|fact| (self.end, fact.to_owned())));
     }
 
-    /// Closes the standard input of a process, waits for its successful exit, and adds its system calls.
+    /// Closes the standard input of a process, waits for its successful exit, and records its system calls.
     pub fn finish(&mut self, mut running: Running) {
         drop(running.process.0.stdin.take());
         assert_eq!(running.process.end().0, Some(0), "{}", running.log());
@@ -143,7 +143,7 @@ impl Recording {
         let change_parent = |recording: &mut Self, path: &Path, effect| {
             _ = recording.push(call, path, recording.inode(path.parent().unwrap()), effect);
         };
-        // A position is unique, so it serves as the number of a new inode.
+        // The call's position in the trace is unique, so it serves as the number of the new inode.
         let link_new = |path: &Path| Effect::Link { name: name(path), target: call.ended_at, old: None };
         match (&call.name[..], paths) {
             ("openat", [path]) => {
@@ -206,7 +206,8 @@ impl Recording {
         self.changes.last_mut().unwrap()
     }
 
-    /// A disk worker reports completion by waking the event loop, and any other thread by ending.
+    /// Checks that a thread has no unsynced changes when it reports completion. A disk worker reports completion by
+    /// waking the event loop. Any other thread does so by exiting.
     fn check_completion(&mut self, thread: u32) {
         let unsynced = self.changes.iter().find(|change| change.thread == thread && change.durable_at.is_none());
         self.early_completion = self.early_completion.take().or(unsynced.map(|change| change.description.clone()));
@@ -221,8 +222,9 @@ impl Recording {
         self.start = self.end + 1;
     }
 
-    /// The last moment of each sync, and the end. Between two syncs, changes and acknowledgements only accumulate. So
-    /// an earlier moment has no state that the next crash point lacks, and no stricter requirement.
+    /// The positions at which to crash: just before each sync completes, and at the end of the recording. These
+    /// suffice, because changes and acknowledgements only accumulate between two syncs. Any state that an earlier crash
+    /// can leave is also possible at the next crash point, where at least the same facts must survive.
     fn crash_points(&self) -> BTreeSet<usize> {
         let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
         syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
@@ -242,7 +244,7 @@ impl Recording {
         })
     }
 
-    /// The state at a position. `survivals` has indexes of changes; all other changes are kept.
+    /// The state at a position. `survivals` gives the fate of some changes, by index. All other changes are kept.
     fn state(&self, at: usize, survivals: &BTreeMap<usize, Survival>) -> FileSystem {
         let mut state = FileSystem::default();
         for (index, change) in self.changes.iter().enumerate().filter(|(_, change)| change.made_at < at) {
@@ -261,7 +263,7 @@ impl Recording {
     /// - `verify` accepts what a power loss leaves. It gets a real directory, and the facts acknowledged until then.
     /// - The changes of a thread are durable when the thread reports completion. The simulator's disk assumes this.
     pub fn violations(&self, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
-        // The states are in memory, because opening a data directory syncs it.
+        // The states are written to a RAM file system for speed, because opening a data directory syncs it.
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         let bad_state = self.crash_points().into_iter().find_map(|at| {
             let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= at);
@@ -280,12 +282,12 @@ impl Recording {
         bad_state.into_iter().chain(early).collect()
     }
 
-    /// Whether the description of some change has this system call, in any variant, and this part of a path.
+    /// Whether a system call whose name starts with `call` has changed a path that contains `path`.
     pub fn has_change(&self, call: &str, path: &str) -> bool {
         self.changes.iter().any(|change| change.description.starts_with(call) && change.description.contains(path))
     }
 
-    /// The most bytes that were ever written but not synced. `fallocate` writes no data, so it does not count.
+    /// The peak number of bytes written but not yet synced. `fallocate` writes no data, so it does not count.
     pub fn unsynced_bytes_max(&self) -> usize {
         let bytes = |index: usize| match &self.changes[index] {
             Change { effect: Effect::Write { bytes, .. }, description, .. }
@@ -299,8 +301,8 @@ impl Recording {
     }
 }
 
-/// Selects outcomes for `count` unsynced changes: each prefix survives, each change alone, all but one, and some random
-/// subsets. For up to three changes, these are all subsets.
+/// Selects which subsets of `count` unsynced changes survive: each prefix, each single change, all changes but one, and
+/// some random subsets. For up to three changes, this covers every subset.
 fn survival_patterns(count: usize, seed: u64) -> BTreeSet<Vec<Survival>> {
     let pattern = |is_kept: &dyn Fn(usize) -> bool| {
         (0..count).map(|index| if is_kept(index) { Survival::Kept } else { Survival::Lost }).collect()

@@ -7,10 +7,10 @@ use std::{
     process::Command,
 };
 
-/// The calls that change or sync files, and those that end a thread. A `?` marks a call that some processors lack.
+/// The calls that change or sync files, and those that end a thread. A `?` marks a call that some architectures lack.
 const CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,?mkdir,mkdirat,\
                      ?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
-/// Delays each group commit by 2 ms, so that a reply that does not wait for the sync arrives before the sync ends.
+/// Delays each group commit by 2 ms. If a reply is sent too early, it then arrives before the sync ends.
 const SLOW_SYNCS: &str = "inject=fdatasync:delay_enter=2000";
 
 /// A system call that has not failed.
@@ -36,7 +36,7 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
     strace
 }
 
-/// The calls in the order in which they ended. Their positions count from `position`.
+/// Returns the calls in the order in which they ended. `position` is the position of the trace's first byte.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
     let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
     for line in trace.lines() {
@@ -70,7 +70,7 @@ impl Call {
         (number.parse().unwrap(), decode_path(rest.split_once('>').unwrap().0))
     }
 
-    /// The path arguments, each joined to the directory descriptor before it.
+    /// The path arguments. Each is resolved against the directory descriptor that precedes it, if any.
     pub fn paths(&self) -> Vec<PathBuf> {
         let (mut paths, mut directory) = (Vec::new(), PathBuf::new());
         for argument in self.arguments.split(", ") {

@@ -9,9 +9,9 @@ pub struct Limits {
     pub calls_max: usize,
     /// Maximum bytes of one reply. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
-    /// A stream waits for its client while more than this many bytes of replies are unread.
+    /// A stream pauses while its client has more than this many bytes of unread replies.
     pub unread_bytes_max: usize,
-    /// Bytes of events that the member may send to a watch before the client has read them.
+    /// The flow control window of a watch: how many bytes of events the member may send ahead of the client's reads.
     pub watch_credit_bytes: u32,
     /// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by one event.
     pub fragment_bytes: usize,

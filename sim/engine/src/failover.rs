@@ -1,7 +1,7 @@
-//! The measured times of failovers, in hundredths of an election timeout.
+//! The measured durations of failovers, in hundredths of an election timeout.
 //!
-//! The oracles of progress bound the worst case, so they pass a change that makes every failover somewhat slower. Such
-//! a change moves the percentiles of a sweep.
+//! The progress oracles bound only the worst case, so they miss a regression that makes every failover somewhat slower.
+//! Such a regression shows in the percentiles of a sweep.
 
 use crate::choice::round_to_two_digits;
 use iosdb_core::Span;
@@ -15,21 +15,21 @@ pub enum LeaderFault {
     PowerLoss,
 }
 
-/// The end of a measured time.
+/// The event that ends a measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Milestone {
     /// A new leader accepts writes.
     Leader,
-    /// Every client has the answer to a write that it began at the moment of the fault.
+    /// Every client began a write at the moment of the fault, and all these writes have been answered.
     Writes,
 }
 
-/// One measured time.
+/// One measured duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sample {
     /// The name of the measurement in reports.
     name: &'static str,
-    /// Rounded to two digits, so that the histogram of a sweep stays small.
+    /// Rounded down to two significant digits, so that the histogram of a sweep stays small.
     hundredths: u64,
 }
 
@@ -45,7 +45,7 @@ impl Sample {
     }
 }
 
-/// For each measurement, how often each time occurred. Histograms add up, so shards of a sweep can be merged.
+/// A histogram of durations for each measurement. Histograms add up, so shards of a sweep can be merged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FailoverTimes(BTreeMap<String, BTreeMap<u64, u64>>);
 
@@ -69,7 +69,7 @@ impl FailoverTimes {
         self.0.iter().map(|(name, histogram)| (name.as_str(), histogram.values().sum()))
     }
 
-    /// The shortest time that `percent` of the samples do not exceed; `None` if there is no sample.
+    /// The nearest-rank percentile of a measurement; `None` if there is no sample.
     pub fn percentile(&self, name: &str, percent: u64) -> Option<u64> {
         let histogram = self.0.get(name)?;
         let rank = (histogram.values().sum::<u64>() * percent).div_ceil(100);

@@ -1,7 +1,7 @@
 //! The run-time switches of the mutants. In the scratch copy, this file is the module `iosdb_core::mutant`.
 //!
 //! The variable `IOS_MUTANT` holds the number of the active mutant, or `survey`. In a survey no mutant is active, and
-//! each switch counts how often it is reached and how often its mutant would infect the run.
+//! each switch records whether it is reached and how often its mutant would *infect* the run, that is, change a value.
 
 extern crate std;
 
@@ -37,7 +37,7 @@ fn count(mutant: u32, is_infecting: bool) -> bool {
     }
     let before = COUNTS[mutant as usize].load(Relaxed);
     COUNTS[mutant as usize].store(before.max(1) + u64::from(is_infecting), Relaxed);
-    // A test cannot call `take_counts`, so the first infection is logged at once.
+    // A crate's tests do not call `take_counts`, so the first infection is logged at once.
     if is_infecting
         && before <= 1
         && let Some(path) = std::env::var_os("IOS_MUTANT_LOG")

@@ -15,13 +15,13 @@ use std::{
 
 const SWITCH: &str = include_str!("../inserted/switch.rs");
 const WORKER: &str = include_str!("../inserted/worker.rs");
-/// A file in the scratch copy that says for each mutant of the last build whether it compiles.
+/// This file in the scratch copy lists the mutants of the last build, and whether each compiles.
 const LAST_BUILD_FILE: &str = "mutants.json";
 
 pub struct Builder<'a> {
     root: &'a Path,
     tree: Tree,
-    /// The position of a mutant is the number of its switch.
+    /// A mutant's position in this list is the number of its switch.
     mutants: Vec<Mutant>,
     /// The numbers of the mutants that do not compile.
     invalid: BTreeSet<usize>,
@@ -35,8 +35,8 @@ pub struct Executable {
 }
 
 impl<'a> Builder<'a> {
-    /// Prepares to build the mutants with these ids. If the last build in `scratch` had all of them, its mutants are
-    /// used, so that a resumed run compiles nothing.
+    /// Prepares to build the mutants with these ids. If the last build in `scratch` had all of them, that build's set
+    /// of mutants is kept, so that a resumed run compiles nothing.
     pub fn new(root: &'a Path, scratch: &Path, ids: &BTreeSet<&str>) -> Result<Self, String> {
         let tree = Tree::new(root, scratch)?;
         let path = tree.scratch().join(LAST_BUILD_FILE);
@@ -62,12 +62,12 @@ impl<'a> Builder<'a> {
         Ok(built.into_iter().next().ok_or("cargo built no simulator")?.path)
     }
 
-    /// Tests run only for the few survivors, so they are built without optimisation.
+    /// Builds the tests of a package without optimisation, because they run only for the few surviving mutants.
     pub fn tests(&mut self, package: &str) -> Result<Vec<Executable>, String> {
         self.build(&["test", "--no-run", "--tests", "-p", package, "--profile", "mutant-tests"])
     }
 
-    /// Runs cargo, and removes the mutants at which it reports errors, until the build succeeds.
+    /// Runs cargo until the build succeeds. After each failure, removes the mutants that caused the errors.
     fn build(&mut self, arguments: &[&str]) -> Result<Vec<Executable>, String> {
         loop {
             self.tree.update(&self.edited_files()?)?;
@@ -118,7 +118,8 @@ impl<'a> Builder<'a> {
         Ok(edited)
     }
 
-    /// The mutant that most likely causes a compiler error: the nearest one that begins at or before its line.
+    /// The mutant that most likely caused a compiler error, among those that begin at or before the error's line.
+    /// Prefers one that covers the line, then one whose kind can fail to compile, then the nearest.
     fn culprit(&self, error: &Value) -> Option<usize> {
         let span = error["spans"].as_array()?.iter().find(|span| span["is_primary"] == true)?;
         let (file, line) = (span["file_name"].as_str()?, span["line_start"].as_u64()? as usize);

@@ -45,7 +45,8 @@ impl<'a> CrateTests<'a> {
         Ok(Self(tests))
     }
 
-    /// The name of a test that fails with the mutant. No further test starts after `budget_seconds`.
+    /// Runs the tests that the mutant infects, and returns the name of the first to fail. Stops once their durations
+    /// in the survey add up to `budget_seconds`.
     pub fn test(&self, mutant: usize, budget_seconds: f64) -> Result<Option<String>, String> {
         let mut spent_seconds = 0.0;
         for test in self.0.iter().filter(|test| test.infecting_mutants.contains(&mutant)) {

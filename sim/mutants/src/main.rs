@@ -57,7 +57,7 @@ enum Command {
     Report,
 }
 
-/// A new sample has one spare mutant for this many, because some mutants do not compile.
+/// Some mutants do not compile, so a new sample gets spares: one per this many mutants.
 const MUTANTS_PER_SPARE: usize = 8;
 
 fn main() -> ExitCode {

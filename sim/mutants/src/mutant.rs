@@ -35,8 +35,8 @@ const PREDICATE_METHODS: [&str; 11] = [
 
 #[derive(Clone, Debug)]
 pub struct Mutant {
-    /// A hash of file, function, mutation and source text, and of the number of earlier mutants in which all four are
-    /// the same. Edits elsewhere do not change it.
+    /// A hash of file, function, mutation and source text, plus an ordinal that distinguishes mutants with the same
+    /// four values. Edits elsewhere do not change the id.
     pub id: String,
     pub file: String,
     pub lines: Range<usize>,
@@ -53,13 +53,13 @@ pub struct Mutant {
 #[derive(Clone, Debug)]
 struct Switch {
     prefix: &'static str,
-    /// The bytes of an operator, and their replacement.
+    /// The byte range of the operator in the file, and the text that replaces it.
     operator: Option<(Range<usize>, &'static str)>,
     suffix: &'static str,
 }
 
 impl Mutant {
-    /// Whether the switch compiles whatever the types in the expression are.
+    /// Whether the switch compiles regardless of the types in the expression.
     pub fn always_compiles(&self) -> bool {
         matches!(self.mutation, "always true" | "always false" | "&& to ||" | "|| to &&")
     }
@@ -95,7 +95,8 @@ fn find(file: &str, text: &str) -> Result<Vec<Mutant>, String> {
 
 /// Inserts the switches of numbered mutants into the text of their file. Every line keeps its number.
 pub fn insert_switches(text: &str, mut mutants: Vec<(usize, &Mutant)>) -> String {
-    // Outer expressions come first. Of several switches around one expression, that of the operator is the innermost.
+    // Outer expressions come first. If one expression has several switches, the one that replaces its operator is the
+    // innermost.
     mutants.sort_by_key(|(_, mutant)| (mutant.bytes.start, !mutant.bytes.end, mutant.switch.operator.is_some()));
     let mut edits = Vec::new();
     for (depth, (number, Mutant { bytes, switch, .. })) in (1i64..).zip(mutants) {
@@ -272,7 +273,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         visit::visit_expr(self, expression);
     }
 
-    // The expressions in types are constants.
+    // Types are skipped: their expressions are constants, which cannot read a switch.
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 

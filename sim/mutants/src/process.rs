@@ -8,15 +8,15 @@ use std::{
 
 /// The limit on the address space. The allocator alone reserves 1 GiB.
 const MEMORY_MAX_KIB: u64 = 3 << 20;
-/// A mutant may make a program this many times slower, in addition to [`GRACE_SECONDS`].
+/// A program's time limit is its expected duration times this factor, plus [`GRACE_SECONDS`].
 const SLOWDOWN_MAX: f64 = 5.0;
 const GRACE_SECONDS: f64 = 2.0;
-/// The expected duration of a survey. No mutant is active in a survey, so this limit only has to be generous.
+/// The expected duration of a survey. No mutant is active in a survey, so any generous value will do.
 pub const SURVEY_SECONDS: f64 = 3600.0;
 const SIGXCPU: i32 = 24;
 
-/// A command that activates the mutant with this number, or surveys all mutants. Its time limit counts processor time,
-/// so a busy machine causes no timeouts.
+/// A command that runs `program` with the given mutant active, or as a survey if `mutant` is `None`. Its time limit
+/// counts processor time, so a busy machine causes no timeouts.
 pub fn command(program: &Path, mutant: Option<usize>, expected_seconds: f64) -> Command {
     let seconds = (GRACE_SECONDS + SLOWDOWN_MAX * expected_seconds).round();
     let script = format!("ulimit -c 0 && ulimit -v {MEMORY_MAX_KIB} && ulimit -S -t {seconds} && exec \"$0\" \"$@\"");

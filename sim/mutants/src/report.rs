@@ -1,4 +1,4 @@
-//! The scores of the committed samples and their survivors, as the page `sim/MUTANTS.md`.
+//! Writes the page `sim/MUTANTS.md`, with the scores and the surviving mutants of the committed samples.
 
 use crate::{
     mutant::AREAS,
@@ -8,7 +8,7 @@ use crate::{
 };
 use std::{collections::BTreeMap, path::Path};
 
-/// The committed samples, with their meaning. The page lists the survivors of all but the last.
+/// The name and description of each committed sample. The page lists the survivors of all but the last.
 const SAMPLES: [(&str, &str); 3] = [
     ("fresh", "Mutants that were drawn after the last change of the simulator, and run once"),
     ("after", "The mutants of `before`, in later code. Its authors could see which of them had survived"),
@@ -38,7 +38,7 @@ const SURVIVORS_HEADER: &str = "\
 | --- | --- | --- | --- | --- | --- | --- |
 ";
 
-/// For the id of a survivor, the text `KIND: EXPLANATION`.
+/// Maps the id of a surviving mutant to the reason why it survives, as `KIND: EXPLANATION`.
 type Reasons<'a> = BTreeMap<&'a str, &'a str>;
 
 pub fn write_pages(root: &Path) -> Result<(), String> {
@@ -73,7 +73,7 @@ fn parse_reasons(text: &str) -> Result<Reasons<'_>, String> {
     lines.map(|line| line.split_once(' ').filter(|(_, reason)| has_kind(reason)).ok_or_else(|| error(line))).collect()
 }
 
-/// Numbers of mutants.
+/// How many mutants there are, how many are equivalent to the original, and how many were caught.
 #[derive(Default)]
 struct Score {
     total: usize,

@@ -1,4 +1,4 @@
-//! `mutants run`: builds the mutants of samples into one program, and tests each of them.
+//! `mutants run`: builds all mutants of the given samples into one program, and tests each mutant.
 
 use crate::{
     build::Builder,

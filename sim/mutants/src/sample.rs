@@ -15,10 +15,11 @@ pub enum Verdict {
     NotReached,
     /// The mutated expression always had the original value.
     SameValues,
-    /// The mutant infected runs, but none of them had other events.
+    /// The mutant changed a value in some runs, but their events stayed the same.
     SameDigests,
+    /// The mutant changed the events of a run, but violated no oracle.
     OtherDigests,
-    /// The oracle, or `timeout` or `crash`, and the run.
+    /// `CAUSE in RUN`, where the cause is the violated oracle, `timeout` or `crash`.
     Caught(String),
 }
 
@@ -122,7 +123,7 @@ pub struct Sample {
     pub survey_digest: String,
     /// The number of seeds in the survey.
     pub seeds: u64,
-    /// The largest budget for one mutant with which all rows were run.
+    /// The largest budget, in events per mutant, with which the whole sample has been run.
     pub budget_events: u64,
     pub rows: Vec<Row>,
 }
@@ -156,7 +157,7 @@ impl Sample {
 pub mod tests {
     use super::*;
 
-    /// A sample with one row for each pair of results. The ids are the positions.
+    /// A sample with one row for each pair of simulator verdict and test verdict. A row's id is its position.
     pub fn sample(results: &[(&str, &str)]) -> Sample {
         let row = |(id, (verdict, tests)): (usize, &(&str, &str))| {
             Row::parse(&format!("{id}\tcore/src/replica/a.rs\t7\tf\tdeleted\t{verdict}\t3\t{tests}\ta || b")).unwrap()

@@ -16,7 +16,7 @@ const BEYOND_ONE_IN: u64 = 6;
 /// The number of runs in one process. With more, an endless loop would take longer to reach its time limit.
 const BATCH_RUNS: usize = 16;
 
-/// A line of the worker: events, digest, seconds, the violated oracle, and the infections of each reached mutant.
+/// A line of the worker's output: events, digest, seconds, violated oracle, and infections per reached mutant.
 type WorkerLine = (u64, u64, f64, Option<String>, Vec<(usize, u64)>);
 
 /// A scenario or seed, and its outcome without a mutant.
@@ -26,7 +26,7 @@ struct Run {
     events: u64,
     digest: u64,
     seconds: f64,
-    /// The number of infections by each mutant that the run reaches.
+    /// For each mutant that the run reaches, how often it would infect the run.
     infections: BTreeMap<usize, u64>,
 }
 
@@ -37,7 +37,7 @@ pub struct Simulations {
 }
 
 impl Simulations {
-    /// Runs the committed scenarios that are not `skipped` and the first `seeds` seeds without a mutant.
+    /// With no mutant active, runs the committed scenarios (except `skipped`) and the first `seeds` seeds.
     pub fn survey(root: &Path, worker: PathBuf, seeds: u64, skipped: &[String]) -> Result<Self, String> {
         let files = fs::read_dir(root.join("scenarios")).map_err(|error| format!("cannot read scenarios: {error}"))?;
         let files = files.flatten().map(|file| format!("scenarios/{}", file.file_name().display()));
@@ -66,13 +66,14 @@ impl Simulations {
         Ok(Self { root: root.into(), worker, runs })
     }
 
-    /// Identifies the code and the seeds.
+    /// A hash of the digests of all surveyed runs. It identifies the code and the seeds.
     pub fn digest(&self) -> String {
         let bytes: Vec<u8> = self.runs.iter().flat_map(|run| run.digest.to_le_bytes()).collect();
         format!("{:016x}", xxh3_64(&bytes))
     }
 
-    /// Repeats runs with a mutant until one fails or the budget is spent. Skips the runs that the row has counted.
+    /// Repeats runs with the mutant active until one fails or the budget is spent. Skips the first `row.runs` runs,
+    /// which are already done.
     pub fn test(&self, mutant: usize, budget_events: u64, row: &mut Row) -> Result<(), String> {
         let plan = plan(&self.runs, mutant, budget_events);
         if row.verdict == Verdict::Pending {
@@ -115,8 +116,8 @@ fn parse(output: &str) -> Result<Vec<WorkerLine>, String> {
 
 /// The runs to repeat for a mutant. A larger budget only adds runs at the end.
 ///
-/// Half of the events go to the runs with the most infections per event. Those runs resemble each other, so the other
-/// half goes to the infected runs in their own order, which begins with the committed scenarios.
+/// Half of the budget goes to the runs with the most infections per event. Those runs resemble each other, so the other
+/// half goes to the infected runs in the order of the survey, which begins with the committed scenarios.
 fn plan(runs: &[Run], mutant: usize, budget_events: u64) -> Vec<&Run> {
     let infections = |run: &Run| run.infections.get(&mutant).copied().unwrap_or(0);
     let in_order: Vec<&Run> = runs.iter().filter(|run| infections(run) > 0).collect();

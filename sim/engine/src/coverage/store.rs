@@ -1,6 +1,6 @@
-//! The operations, conditions and options of the store that requests use, and the kinds of replies that they get.
+//! Coverage of the store: which operations, conditions and options were used, and which kinds of replies occurred.
 //!
-//! No pattern here leaves out a variant or a field, so a new option does not compile until it is listed.
+//! The patterns here name every variant and field, so a new option is a compile error until it is listed.
 
 use super::Coverage;
 use iosdb_core::{LeaseId, Revision};

@@ -3,12 +3,13 @@
 use super::Draw;
 use crate::scenario::{Cluster, EtcdWorkload, Scenario};
 
-/// Half of all swarm scenarios get etcd clients. Each kind of call is on in about half of those.
+/// Half of all swarm scenarios get etcd clients. Each possible kind of call is enabled with probability 2/3.
 pub(super) fn add_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if draw.coin() {
         return;
     }
-    // Further calls need the whole history. Some seeds keep a short one, so that the store trims it under etcd watches.
+    // `calls` and `lease_calls` need the store's whole history. Some seeds keep a short history anyway, so that the
+    // store trims it while etcd watches are open.
     if !draw.one_in(3) {
         cluster.history_bytes = cluster.history_bytes.max(Cluster::default().history_bytes);
     }

@@ -1,20 +1,20 @@
-//! Clients with random requests to the store, and the alarms and the quota that such requests meet.
+//! Draws the clients that send random requests to the store. Also draws alarms and a quota for them to run into.
 
 use super::Draw;
 use crate::scenario::Scenario;
 
-/// Replaces the bank clients of some seeds, so a seed has one of the two kinds of clients at most. A seed with
-/// etcd clients gets no random requests, because the checks of etcd calls know no other writer of their keys.
+/// In some seeds, replaces the bank clients with random clients, so no seed has both kinds. A seed with etcd clients
+/// gets no random clients, because the checks of etcd calls assume that nobody else writes their keys.
 pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.etcd.clients > 0 || draw.one_in(3) {
         return;
     }
     (workload.random_clients, workload.bank_clients) = (draw.range(1, 4) as u8, 0);
     workload.watches = workload.watches.max(draw.range(0, 2) as u8);
-    // An alarm refuses the lease of a claim, which ends the claim with a failure.
+    // No alarms if there are lockers: during an alarm a locker is refused its lease, so its claim would fail.
     workload.alarms = workload.lockers == 0 && draw.one_in(6);
     if draw.one_in(8) {
-        // Each key takes a little more than 200 bytes, so the random keys move the store across this quota.
+        // Each key takes a little more than 200 bytes, so random writes take the store above and below this quota.
         let other_keys_bytes = u64::from(workload.keys) * (200 + u64::from(workload.value));
         cluster.quota_bytes = draw.range(0, other_keys_bytes.min(5000)) + draw.range(300, 1500);
     }

@@ -1,7 +1,8 @@
 //! The writes that a member must refuse before it proposes them, because of an alarm or the quota.
 //!
-//! The reserve for locks and the ceiling above the quota are far larger than a simulated store with a quota. So the
-//! model assumes that the reserve has room, and that the state is below the ceiling.
+//! A store above its quota still admits leases and short leased keys into a reserve for locks. Up to a ceiling, it
+//! also admits writes that barely grow it. A simulated store with a quota is far smaller than both the reserve and the
+//! ceiling, so the model assumes that neither limit is reached.
 
 use super::{Entry, State, StoreModel, execution::Execution};
 use iosdb_core::{
@@ -16,7 +17,7 @@ const ATTACHMENT_BYTES: u64 = 50;
 const LEASE_BYTES: u64 = 150;
 /// Bytes by which a request may grow a store that is above its quota.
 const SLACK_BYTES: i64 = 64;
-/// The longest key and value, together, that may use the reserve.
+/// An entry may use the reserve only if its key and value total at most this many bytes.
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 
 impl Entry {
@@ -47,7 +48,7 @@ impl StoreModel {
 
 impl Execution<'_> {
     /// The bytes that operations add outside the reserve, minus those that they free. Each operation is measured
-    /// against the state before the request, whatever the operations before it do.
+    /// against the state before the request, ignoring the effects of earlier operations in the request.
     fn growth_bytes(&mut self, operations: List<'_, Operation<'_>>) -> i64 {
         let entries = &self.before.entries;
         let new_entry = |length: usize, has_lease: bool| match has_lease && length <= RESERVED_ENTRY_BYTES_MAX {

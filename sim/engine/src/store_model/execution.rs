@@ -9,7 +9,7 @@ use iosdb_store::{
 };
 use std::rc::Rc;
 
-/// Bytes of the event that reports the deletion of a key, in addition to the key.
+/// The size of a deletion event in bytes, not counting its key.
 const DELETION_BYTES: usize = 53;
 /// The outcome of an operation that has no result.
 const DONE: u8 = 11;
@@ -17,13 +17,13 @@ const DONE: u8 = 11;
 /// The encoded outcome of an operation.
 pub(super) type Outcome = Result<Vec<u8>, ExecutionError>;
 
-/// One request, which works on a copy of the state.
+/// The execution of one request. It works on a copy of the state.
 pub(super) struct Execution<'a> {
     pub model: &'a StoreModel,
     pub before: &'a State,
     pub state: State,
     pub changes: Vec<Change>,
-    /// The lease id that the request's position in the log gives; `None` for a read, which has no position.
+    /// The lease id derived from the request's position in the log; `None` for a read, which has no position.
     pub first_lease_id: Option<u64>,
     operation_count: u32,
     may_rewrite: bool,
@@ -166,7 +166,7 @@ impl<'a> Execution<'a> {
             && lease != LeaseId::NONE
         {
             self.lease(lease)?;
-            // The deletions at the end of a lease must fit into one message of a watch.
+            // When the lease ends, the deletion events of all its keys must fit into one watch message.
             let other_keys = self.state.entries.attached_to(lease).filter(|entry| entry.key != key);
             let mut bytes = other_keys.map(|entry| DELETION_BYTES + entry.key.len()).sum();
             spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)?;
@@ -218,7 +218,7 @@ impl<'a> Execution<'a> {
 
     // ---- Leases.
 
-    /// A lease whose end has come counts as gone, even while it waits for a batch that removes it.
+    /// An expired lease counts as not found, even if no batch has removed it yet.
     fn lease(&self, id: LeaseId) -> Result<Lease, ExecutionError> {
         self.state
             .leases

@@ -1,8 +1,8 @@
 //! A naive model of the store: what each request must answer, and which changes it must make.
 //!
 //! The model keeps a full copy of all keys for every revision, and never forgets one. It has no index, no rollback and
-//! no snapshot: a request works on a copy, which is dropped if the request fails. The model shares only the types of
-//! requests with the store, and no code that gives them a meaning.
+//! no snapshot: a request works on a copy, which is dropped if the request fails. The model shares only the request
+//! types with the store, and none of the code that executes them.
 
 mod admission;
 mod execution;
@@ -21,7 +21,7 @@ use std::{
     rc::Rc,
 };
 
-/// Bytes of history that a change takes, in addition to its key and the value that it replaces.
+/// The overhead of one change in the history, in bytes. Its key and the replaced value count in addition.
 const CHANGE_BYTES: u64 = 160;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ pub struct State {
     alarms: BTreeSet<Alarm>,
 }
 
-/// The limits of the store on the work of one request or batch.
+/// How much work the store allows for one request or batch.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkLimits {
     pub reply_bytes: usize,
@@ -89,7 +89,7 @@ pub struct StoreModel {
     limits: WorkLimits,
     quota_bytes: u64,
     state: State,
-    /// The entries of every revision at which they changed.
+    /// A copy of all entries for each revision that changed a key.
     copies: BTreeMap<Revision, Entries>,
     /// All changes, including the compacted ones.
     changes: Vec<Change>,
@@ -205,14 +205,14 @@ impl StoreModel {
         (*revision, entries)
     }
 
-    /// Starts a cluster that was restored from the backup of an empty store. Revisions and ids continue at `first`.
+    /// Models a cluster restored from the backup of an empty store. Revisions and lease ids continue at `first`.
     pub fn start_restored(&mut self, first: u64) {
         self.state.revision = Revision(first);
         self.state.oldest = Revision(first);
         self.state.next_lease_id = Some(first);
     }
 
-    /// Begins a batch that has a log time. Leases expire in the order of their ends, each at a revision of its own.
+    /// Begins a batch that has a log time. Due leases expire earliest first, each at a revision of its own.
     pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
         (self.state.log_time, self.history_bytes_max) = (log_time, history_bytes_max);
         let ends = self.state.leases.iter().map(|(id, lease)| (lease.end, *id));

@@ -18,9 +18,9 @@ use iosdb_store::{
 /// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
 const KEYS: [&[u8]; 6] = [b"~", b"~a", b"~a\0", b"~b", b"~b/a/key/of/more/than/thirty/two/bytes", b"~\xff"];
 const SEQUENTIAL_PREFIX: &[u8] = b"~a/";
-/// The last value is longer than the slack of the quota.
+/// The last value is longer than `SLACK_BYTES`, the growth that a store above its quota still admits.
 const VALUES: [&[u8]; 8] = [b"", b"0", b"1", b"2", b"-7", b"9223372036854775807", b"text", &[b'v'; 70]];
-/// The ids that clients choose. As a signed number, the last one is negative.
+/// The lease ids that clients choose. As a signed number, the last one is negative.
 const LEASES: [LeaseId; 3] = [LeaseId(1 << 59), LeaseId((1 << 59) + 1), LeaseId(u64::MAX - (1 << 59))];
 /// The longest time to live of a lease.
 const TTL_MAX_MS: u64 = 1000;
@@ -38,7 +38,7 @@ pub fn random_key(number: u64) -> &'static [u8] {
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
-    /// The last lease that the client was granted. Other leases with ids that the store chose may belong to others.
+    /// The last lease granted to this client. No other store-assigned id is used, as it may belong to another client.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
 }
@@ -149,7 +149,7 @@ impl RandomRequests<'_> {
         Compare { keys, relation, target: *self.random.pick(&targets) }
     }
 
-    /// The metadata of one of these keys; by default, of any key of random requests.
+    /// The metadata of a random existing key within `keys`. `None` stands for all keys that begin with `~`.
     fn metadata(&mut self, keys: Option<Keys<'_>>) -> Metadata {
         match self.state.entries.within(keys.unwrap_or(Keys::From(KEYS[0]))) {
             [] => Metadata::default(),
@@ -165,7 +165,7 @@ impl RandomRequests<'_> {
         VALUES[self.random.below(VALUES.len() as u64) as usize]
     }
 
-    /// A few intervals are empty, or end before they begin.
+    /// A random key or interval. A few intervals are empty, or end before they begin.
     fn keys(&mut self) -> Keys<'static> {
         let (one, other) = (self.key(), self.key());
         match self.random.below(8) {

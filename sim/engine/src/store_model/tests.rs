@@ -1,4 +1,4 @@
-//! One store and the model, without a cluster. This runs far more requests than a sweep does in the same time.
+//! Compares one store with the model, without a cluster. That runs far more requests per second than a sweep does.
 
 use super::*;
 use crate::{choice::Chooser, subject::Random};
@@ -38,7 +38,8 @@ impl Comparison {
         self.run(&request);
     }
 
-    /// Runs a request as a read if it is one, and as a write. Compares the replies, the events and the states.
+    /// Runs a request on the store and on the model, and compares their replies, events and states. A read-only request
+    /// runs twice: as a read, and then as a write.
     fn run(&mut self, request: &[u8]) {
         let operations = List::<Operation<'_>>::new(request);
         self.batches += 1;
@@ -68,7 +69,8 @@ impl Comparison {
         assert_eq!(List::new(&events).items().map(Change::of).collect::<Vec<_>>(), expected, "{operations:?}");
     }
 
-    /// Takes a snapshot while the store executes more requests. Continues with the store that the snapshot restores.
+    /// Takes a snapshot while the store executes more requests. Then restores the store from that snapshot, and rolls
+    /// the model back to match.
     fn restart_from_snapshot(&mut self) {
         let (expected, model) = (self.store.clone(), self.model.clone());
         let mut copy = self.store.blank();

@@ -1,15 +1,16 @@
-//! The calm stretch: single faults in a healed cluster, and then enough time without faults for the oracles of
-//! progress.
+//! The calm stretch: one fault at a time in a healed cluster, and then a fault-free period that is long enough for the
+//! progress oracles.
 //!
-//! In the safety phase, faults usually follow each other faster than the bounds of `availability` and `wakeup` run out.
-//! So a scenario with the directive `calm` continues after its liveness phase has succeeded:
+//! In the safety phase, the next fault usually comes before the time bounds of the oracles `availability` and `wakeup`
+//! expire. So a scenario with the directive `calm` continues after its liveness phase has succeeded:
 //! 1. If the cluster can do without its leader, the leader's process crashes, and every client begins a write. When all
-//!    are answered, the member restarts. Then the same happens with a power loss. The times of both failovers are
-//!    measured ([`crate::failover`]).
-//! 2. Clients work at a slow pace, until a healthy set has been undisturbed for the whole bound on elections.
+//!    clients have their answers, the old leader restarts. Then the same happens with a power loss. Both failovers are
+//!    timed ([`crate::failover`]).
+//! 2. Clients work at a slow pace, until a quorum of each phase has been undisturbed for as long as an election may
+//!    take (`election_bound`).
 //! 3. All work must finish again, as at the end of the liveness phase.
 //!
-//! Recipes compete for their lock all the time. The members that are not stable keep their faults.
+//! Recipes compete for their lock throughout. Members that are not stable remain faulty.
 
 use super::{Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled};
 use crate::{
@@ -18,20 +19,21 @@ use crate::{
 };
 use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
 
-/// Election timeouts that the members get to catch up before a failover. If they need longer, there is no failover.
+/// The time for members to catch up before a failover, in election timeouts. If they need longer, the failover is
+/// skipped.
 const CATCH_UP_TIMEOUTS_MAX: u64 = 8;
 /// The shortest time without faults, in election timeouts.
 const QUIET_TIMEOUTS_MIN: u64 = 4;
-/// The longest time without faults, in election timeouts. A longer bound on elections is not waited for.
+/// The longest time without faults, in election timeouts. If `election_bound` is longer, the shortest time is used.
 const QUIET_TIMEOUTS_MAX: u64 = 24;
-/// The number of operations that clients begin in an election timeout without faults.
+/// During the time without faults, the clients together begin this many operations per election timeout.
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Calm {
     stage: Stage,
     stage_began_at: Time,
-    /// The stable member that has crashed after the repair, and has stayed down.
+    /// The stable member that was crashed after the cluster had healed, if it has stayed down.
     pub(super) down_member: Option<NodeId>,
 }
 
@@ -89,7 +91,8 @@ impl World {
         self.phase = Phase::Liveness(self.now() + longest_stage + within);
     }
 
-    /// Waits for the failover with this fault, or begins the time without faults if there can be no such failover.
+    /// Lets the members catch up before `fault` hits the leader. If `fault` is `None` or such a failover is impossible,
+    /// begins the time without faults instead.
     fn prepare_failover(&mut self, fault: Option<LeaderFault>) {
         let is_noticed = |fault: &LeaderFault| *fault == LeaderFault::Crash || self.clients_notice_power_loss();
         let can_lose_leader = self.expendable_leader(self.budget.stable_members()).is_some();
@@ -171,7 +174,7 @@ impl World {
             && (bound > longest || elapsed >= longest || !self.healthy_set(now - bound).is_empty())
     }
 
-    /// Clients take turns. A client that still waits for an operation skips its turn.
+    /// Clients take turns. A client with a pending operation skips its turn.
     fn begin_quiet_operation(&mut self, turn: u64) {
         let position = (turn as usize).checked_rem(self.clients.len());
         let client = position.map(|position| &mut self.clients[position]);
@@ -187,7 +190,7 @@ impl World {
         self.begin_final_operations();
     }
 
-    /// Measures the election of a failover.
+    /// Records how long a failover took to elect a leader.
     #[inline]
     pub(super) fn observe_failover_note(&mut self, note: &Note) {
         if let Note::WindowOpened { .. } = note {
@@ -195,7 +198,7 @@ impl World {
         }
     }
 
-    /// Measures the outage of a failover, once the last client has the answer to its write.
+    /// Records how long a failover blocked writes, once the last client has the answer to its write.
     pub(super) fn observe_failover_writes(&mut self) {
         if self.clients.iter().all(|client| client.final_operations_left < FINAL_OPERATIONS) {
             self.reach_milestone(Milestone::Writes, None);

@@ -1,14 +1,14 @@
 //! The oracle `model`: every reply of every member is compared with the [naive model](crate::store_model).
 //!
 //! The model executes a batch when the first member has executed it. That member reports the log time of the batch,
-//! and the session and sequence number of each request that took effect. The ghost checks these reports. The bytes of
-//! a request are those that arrived at a member. So the model sees all requests, whichever client sent them.
+//! and the session and sequence number of each request that took effect. The ghost checks these reports. The payload of
+//! a request is recorded when it arrives at a member, so the model sees the requests of every kind of client.
 //!
 //! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
 //! log up to the index that the member has applied:
 //! - The reply to a write is the reply of its one execution, or the brief form of that reply.
-//! - A member evaluates a read, and decides whether to admit a write, in the step in which it answers. So it uses the
-//!   state of an index that it had applied during that step. The oracle `read` checks that the index is recent enough.
+//! - A member evaluates a read, or decides whether to admit a write, in the same step in which it answers. So it uses
+//!   one of the states that it had during that step. The oracle `read` checks that this state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
 use super::World;
@@ -33,20 +33,20 @@ pub struct ModelCheck {
     /// The state after each batch, in the order of the log.
     states: Vec<(Index, State)>,
     writes: BTreeMap<WriteKey, Write>,
-    /// The requests of reads, by member, connection and tag.
+    /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
 }
 
 #[derive(Debug)]
 struct Write {
     request: Bytes,
-    /// Whether the request has reached a member in a state that admits it.
+    /// Whether the request has reached a member whose state allowed admitting it.
     is_admitted: bool,
     /// The revision and the reply of its execution.
     result: Option<(Revision, Vec<u8>)>,
 }
 
-/// What is known about a step of a member before the step.
+/// A member's applied index before a step, and the write request that the step processes, if any.
 #[derive(Clone, Copy)]
 pub struct StepStart {
     applied: Index,
@@ -69,7 +69,7 @@ impl ModelCheck {
         self.states.last().expect("there is an initial state").0
     }
 
-    /// The states of a member whose applied index went from the first index to the second.
+    /// The states that a member passes through while its applied index moves from `one` to `other`, both included.
     fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
         let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;
         self.states[position(one.min(other))..=position(one.max(other))].iter().map(|(_, state)| state)
@@ -96,8 +96,8 @@ impl World {
         StepStart { applied, write }
     }
 
-    /// Follows the outputs of a step with the model. A crash may drop the outputs later, but the member did compute
-    /// them, and other members must compute the same.
+    /// Advances the model by the outputs of a step, and checks them against it. A crash may drop the outputs later,
+    /// but the member did compute them, and other members must compute the same.
     #[inline]
     pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
         if self.subject.is_none()
@@ -129,7 +129,7 @@ impl World {
         Ok(())
     }
 
-    /// Executes the batches that this member is the first to execute.
+    /// Executes in the model the batches that no other member has executed before this one.
     fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
         let mut requests = Vec::new();
         for output in outputs {
@@ -191,7 +191,7 @@ impl World {
         applied: (Index, Index),
     ) -> Result<(), String> {
         let check = &self.model_check;
-        // A response to an unknown request, or to a write that never took effect, is left to the ghost.
+        // The ghost checks responses to unknown requests, and to writes that never took effect.
         match response {
             ClientResponse::Written { session, sequence, revision, payload } => {
                 let Some(Write { request, result: Some(expected), .. }) = check.writes.get(&(*session, *sequence))
@@ -238,7 +238,8 @@ impl World {
     /// Compares the whole store of a member with the model. This also finds a difference that no request observes.
     fn check_state(&self, id: NodeId, applied: Index) -> Result<(), String> {
         let node = self.processes[usize::from(id.0)].node.as_ref();
-        // A member at index 0 may have lost its state, and a restored state gets its revision only at the start entry.
+        // Two cases are skipped. A member at index 0 may have lost its state. A state that was restored from a backup
+        // has no revision until the start entry is applied.
         let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());
         let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
         let difference = self.model_check.states_during((applied, applied)).find_map(|state| state.difference(store));

@@ -1,8 +1,9 @@
 //! Clients whose requests are not in the history of operations: bank clients, and clients with
 //! [random requests](crate::store_model::RandomRequests). The oracle `model` checks their replies.
 //!
-//! Each client sends one request at a time. A bank client moves money between accounts, sends transfers that fail at
-//! their second operation, creates pairs of keys with one lease, and reads the accounts at earlier revisions.
+//! Each client sends one request at a time. A bank client transfers money between accounts, creates pairs of keys that
+//! share a lease, and reads the accounts at earlier revisions. Some transfers are made to fail at their second
+//! operation.
 
 use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, store_model::RandomRequests, subject::Random};
@@ -20,7 +21,7 @@ const ACCOUNT_PREFIX: &[u8] = b"account/";
 const PAIR_PREFIX: &[u8] = b"pair/";
 /// The lowest operation id of these clients, and the lowest lease id of bank clients.
 const FIRST_ID: u64 = 1 << 60;
-/// The maximum number of requests per client.
+/// The maximum number of requests per bank client.
 const BANK_REQUESTS_MAX: u64 = 40;
 const RANDOM_REQUESTS_MAX: u64 = 80;
 
@@ -31,14 +32,14 @@ pub fn is_bank_key(key: &[u8]) -> bool {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreClient {
-    /// The number of requests, over all incarnations.
+    /// Counted over all incarnations of the client.
     requests_begun: u64,
     /// For a bank client, the lease of its next pair of keys. For other clients, the last lease that they were granted.
     lease: Option<LeaseId>,
 }
 
 impl World {
-    /// Random requests replace those of the bank, if a client has both.
+    /// A client that is configured for both random and bank requests sends only random ones.
     pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
         client_id < self.scenario.workload.random_clients
     }
@@ -132,7 +133,7 @@ impl World {
         }
     }
 
-    /// Whether a client's output is the outcome of one of these requests. If so, schedules the next request.
+    /// Whether a client's output completes a bank request or a random request. If so, schedules the next request.
     pub(super) fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let ClientOutput::Complete { operation: OperationId(FIRST_ID..), outcome } = output else { return false };
         if let Outcome::Done { reply, .. } = outcome

@@ -1,27 +1,28 @@
-//! The oracle `wakeup`: whoever waits for something that has happened learns of it in time.
+//! The oracle `wakeup`: once an awaited event has happened, the waiter learns of it in time.
 //!
-//! | waiter | has happened | must follow | within election timeouts |
+//! | waiter | awaited event | required reaction | bound in election timeouts |
 //! | --- | --- | --- | --- |
 //! | a watch | a key of the watch has changed | the client gets the event | 1 |
-//! | a claim | its key is among the oldest of the queue, one for each permit | it holds, or reads the queue | 1 |
+//! | a claim with n permits | its key is among the n oldest in the queue | it is held, or it reads the queue | 1 |
 //! | an observer | the leader of the election or its value has changed | it reads the new leader | 1 |
 //! | the users of a lease | the time to live is over | the leader proposes the batch that ends the lease | 2 |
-//! | an operator | a change of the configuration is committed | the leader continues to end the epoch | 2 |
+//! | an operator | a change of the configuration is committed | the leader takes its next step to end the epoch | 2 |
 //!
-//! The bounds are short because each rule covers only the step in which nobody has a request pending. The oracle
-//! `availability` bounds the time of the requests that follow.
+//! The bounds are short because each rule covers only the wake-up itself, during which no request is pending. The
+//! oracle `availability` bounds the duration of the requests that follow.
 //!
 //! # Why correct code never violates the rules for clients
 //! The *path* of a client is the client, its connections, and the members at their ends. The time counts only while
 //! the client runs, every message on the path is timely, and every member on the path is undisturbed and has executed
 //! the change. Such a member sends the event at the end of its turn, or refuses the watch. At worst the client must
-//! first consume earlier events and return their credit, or open the watch: a few timely messages. A refusal or a
-//! closed connection makes the client back off, so the time counts again only after the longest backoff. A connection
-//! that has lost a message never counts, because the message may have been the watch or its credit.
+//! first consume earlier events and return their credit, or open the watch. That takes only a few timely messages. A
+//! refusal or a closed connection makes the client back off, so the time counts again only after the longest backoff.
+//! It never counts on a connection that has lost a message, because that message may have opened the watch or returned
+//! credit.
 //!
-//! A recipe without a pending request has a watch, from the revision after its last read. If a claim was not among the
-//! oldest at that read and is now, one of the watched keys ahead of it was deleted. If the leader differs from the one
-//! that an observer has read, the watched key has changed. Either event makes the recipe send a request.
+//! A recipe without a pending request has a watch that starts at the revision after its last read. If a claim has
+//! become one of the oldest since that read, a watched key ahead of it was deleted. If an election's leader has changed
+//! since an observer's read, the watched key has changed too. Either event makes the recipe send a request.
 //!
 //! # Why correct code never violates the rules for the leader
 //! The time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and its
@@ -44,7 +45,7 @@ const IDLE_LEADER_TIMEOUTS: u64 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     paths: Vec<Path>,
-    /// The leader that has opened its window last.
+    /// The leader that most recently opened its window.
     leader: Option<Leader>,
 }
 
@@ -66,7 +67,7 @@ struct Wait {
     executed_at: Option<Time>,
 }
 
-/// A waiter with its progress. Any progress makes it a different value, for which the time starts again.
+/// A waiter and how far it has got. Any progress changes this value, and so starts a new [`Wait`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Waiter {
     Watch { watch: WatchId, next: Revision },
@@ -94,7 +95,7 @@ impl Waiters {
         path.disturbed_until = path.disturbed_until.max(until);
     }
 
-    /// Records an input of a client after which its watches may need more time.
+    /// Marks the path of a client as disturbed if this input may delay the client's watches.
     #[inline]
     pub(super) fn on_client_input(&mut self, client_id: u8, input: &ClientInput, now: Time) {
         match input {
@@ -137,7 +138,8 @@ impl Waiters {
         }
     }
 
-    /// An operator's request may begin a transfer of leadership, during which the leader proposes nothing.
+    /// Resets the leader's idle time. The request may begin a transfer of leadership, during which the leader proposes
+    /// nothing.
     pub(super) fn on_operator_request(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.idle_since = None;
@@ -167,7 +169,7 @@ impl World {
 
     pub(super) fn check_waiters(&mut self, now: Time) {
         self.check_idle_leader(now);
-        // With limited resources, an event may queue behind any amount of other work.
+        // Clients are not checked if resources are limited: an event may then queue behind any amount of other work.
         if !self.resources.has_limits {
             (0..self.scenario.cluster.clients).for_each(|client_id| self.check_client_waits(client_id, now));
         }
@@ -190,7 +192,7 @@ impl World {
         let waits: Vec<Wait> = watches.chain(self.recipe_waits(client).map(Waiter::Recipe)).map(wait_of).collect();
         let bound = self.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
         let is_overdue = |wait: &&Wait| {
-            // A claim cannot be held while the answer to the refresh of its lease is pending.
+            // A claim cannot become held while a refresh of its lease is unanswered.
             let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && client.recipes.is_refreshing();
             !is_refreshing && wait.executed_at.is_some_and(|at| now.since(at) > bound)
         };
@@ -213,8 +215,8 @@ impl World {
         self.report_violation(Oracle::Wakeup, text);
     }
 
-    /// Since when the path of a client has been healthy, and the revision that all members on it have executed, if the
-    /// client has a connection. `None` if the path is not healthy now.
+    /// The time since which a client's path has been healthy, and the revision that all members on it have executed.
+    /// The revision is absent if the client has no connection. Returns `None` if the path is not healthy now.
     fn path_health(&self, client: &SimClient, path: &Path) -> Option<(Time, Option<Revision>)> {
         if client.paused || client.endpoints.iter().any(|endpoint| endpoint.is_connecting) {
             return None;

@@ -1,4 +1,5 @@
-//! Reads of earlier revisions. The simulator compares random requests with a model: `sim/engine/src/store_model/`.
+//! Tests of reads at earlier revisions. In addition, the simulator checks the replies to random requests against the
+//! model in `sim/engine/src/store_model/`.
 
 use super::*;
 

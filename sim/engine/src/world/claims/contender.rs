@@ -1,5 +1,6 @@
-//! An application that locks as a client of etcd does: a [`Claim`] keeps a lease alive, and a [`Contender`] waits for
-//! the lock with that lease. The application reports what a claim to the lock would report, so the same rules apply.
+//! An application that takes a lock the way an etcd client does: a [`Claim`] keeps a lease alive, and a [`Contender`]
+//! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] on the lock itself, so
+//! the same checks apply.
 
 use super::{CLAIM_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ const FIRST_REQUEST: u64 = ID_RANGE_SIZE / 2;
 #[derive(Debug)]
 pub struct LeasedContender {
     lease: Claim,
-    /// The last report of the lease, until the lease ends.
+    /// What `lease` last reported; `None` before the grant and after the lease has ended.
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
@@ -51,7 +52,7 @@ impl LeasedContender {
         let Some(contender) = &mut self.contender else { return };
         let mut outputs = Vec::new();
         contender.step(now, input, &mut outputs);
-        // The application is finished when its lease is.
+        // Drops the contender's `Finished`: the application finishes only when `lease` does.
         for mut output in outputs.into_iter().filter(|output| *output != RecipeOutput::Finished) {
             if let RecipeOutput::Submit { request, .. } = &mut output {
                 request.0 += FIRST_REQUEST;

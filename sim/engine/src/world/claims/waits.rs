@@ -1,4 +1,4 @@
-//! Finds the recipes that wait for something that has happened, for the oracle `wakeup`.
+//! For the oracle `wakeup`: finds recipes that are still waiting although the awaited event has happened.
 
 use super::{Recipes, SimClaim};
 use crate::world::{World, client::SimClient};
@@ -9,12 +9,13 @@ use iosdb_store::{
     recipes::{RecipeOutput, Report},
 };
 
-/// A recipe that has a reason to act, but no pending request. `attempts_ended` is that of its [`RequestLog`].
+/// A recipe that has a reason to act, but no pending request other than a lease refresh. `attempts_ended` is copied
+/// from its [`RequestLog`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::world) enum RecipeWait {
-    /// It is the turn of the claim with this id.
+    /// The claim with this id has reached the front of the queue.
     Claim { id: u64, attempts_ended: u64 },
-    /// The election differs from the observer's last report.
+    /// The observer has not reported the current state of the election.
     Observer { attempts_ended: u64 },
 }
 
@@ -27,7 +28,7 @@ pub(super) struct RequestLog {
     /// The number of requests that have ended. Successful refreshes do not count, because a waiting claim keeps
     /// refreshing its lease whether or not it is stuck.
     attempts_ended: u64,
-    /// The key with which a claim has last tried to enter the queue.
+    /// The key that a claim used in its latest attempt to enter the queue.
     queue_key: Option<Bytes>,
 }
 
@@ -66,7 +67,7 @@ fn compared_key(payload: &[u8]) -> Option<Bytes> {
 }
 
 impl Recipes {
-    /// The claim, if it is neither held nor over.
+    /// The claim, if it has neither won nor ended.
     fn waiting_claim(&self) -> Option<&SimClaim> {
         self.claim.as_ref().filter(|claim| claim.fence.is_none() && claim.ended_at.is_none())
     }

@@ -1,7 +1,7 @@
 //! The driver of an etcd client: its connection, its calls and their timeouts, and the checks of all replies.
 //!
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The client never
-//! retries a call, so a write that takes effect twice is a fault of the gateway.
+//! retries a call, so a write that takes effect twice is a bug in the gateway.
 
 use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, watches::Watches};
 use crate::{
@@ -23,9 +23,9 @@ use iosdb_gateway::{
 use prost::Message;
 use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 
-/// The usual flow control window of a stream, and that of every connection.
+/// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// The text of the failure when a stream is complete, or when the client no longer wants the reply.
+/// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
 const END: &str = "the call has ended";
 /// The errors which guarantee that a write never takes effect. Any call may fail with one of them.
 const REFUSALS: [&str; 6] = [
@@ -47,7 +47,7 @@ pub(super) enum Failure {
     Refused(String),
     /// The call has timed out or lost its connection, or its stream has ended.
     Unknown(String),
-    /// An error about the request. The check of the call must explain it.
+    /// An error specific to the request. It is a violation unless the call's check finds a cause for it.
     Error(String),
 }
 
@@ -60,7 +60,7 @@ impl Failure {
         }
     }
 
-    /// Accepts the failures that any call may have.
+    /// Accepts `Refused` and `Unknown`, which can happen to any call.
     pub fn check(&self) -> Verdict {
         match self {
             Self::Error(text) => Err(format!("the error {text:?} has no cause")),
@@ -68,7 +68,7 @@ impl Failure {
         }
     }
 
-    /// Whether this is an error about the request whose text ends with `suffix`.
+    /// Whether this is an `Error` and its text ends with `suffix`.
     pub fn is(&self, suffix: &str) -> bool {
         matches!(self, Self::Error(text) if text.ends_with(suffix))
     }
@@ -83,9 +83,9 @@ pub(super) struct Context {
     pub began_at: Time,
     /// The highest revision that any member had executed. A linearizable reply cannot be older.
     pub executed: i64,
-    /// The history was compacted at least up to this revision.
+    /// The store was compacted at least up to this revision.
     pub compacted: i64,
-    /// The number of the call in the trace, unless it is an operation of the history.
+    /// The call's number in the trace; `None` for a workload operation, which has its own number.
     pub number: Option<u32>,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct Method {
     /// Whether the call has several replies. Its check also sees the end of the stream, as a failure.
     pub is_stream: bool,
     pub timeout: Timeout,
-    /// The position in the history, if the call is an operation of the workload.
+    /// The position in the history, if the call is a workload operation.
     pub position: Option<usize>,
 }
 
@@ -145,7 +145,7 @@ enum Transport {
 pub(super) struct EtcdClient {
     grpc: Option<(usize, Client)>,
     calls: Vec<Call>,
-    /// The number of calls, over all processes of the client.
+    /// The number of calls so far. A restart of the client does not reset it.
     call_count: u32,
     pub timer: Timer,
     pub watches: Watches,
@@ -153,7 +153,7 @@ pub(super) struct EtcdClient {
 }
 
 impl EtcdClient {
-    /// A unary call without a timeout that has not ended.
+    /// The path of a pending unary call that has no timeout.
     pub fn waiting_call(&self) -> Option<&'static str> {
         self.calls.iter().find(|call| call.deadline.is_none() && !call.method.is_stream).map(|call| call.method.path)
     }
@@ -166,13 +166,13 @@ impl EtcdClient {
         })
     }
 
-    /// A word that no other call of the run has.
+    /// A value that no other call in the run uses.
     pub fn unique_value(&self, client: u8) -> Bytes {
         format!("e{client}.{}", self.call_count).into()
     }
 }
 
-/// A message as one word, without the fields that have their default value.
+/// Formats a message without spaces. Omits `cluster_id`, `raft_term`, and fields that have their default value.
 pub(super) fn brief(message: &dyn Debug) -> String {
     let text = format!("{message:?}").replace(' ', "").replace("b\"", "\"");
     let mut brief = String::new();
@@ -226,7 +226,7 @@ impl World {
             headers.extend(bits.is_multiple_of(4).then_some(("hasleader", "true")));
             let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
             requests.iter().for_each(|request| stream.send_encoded(request));
-            // Only the watch stream gets more requests later.
+            // Only the watch stream stays open for later requests.
             if method.path != super::watches::WATCH {
                 stream.close();
             }
@@ -270,7 +270,7 @@ impl World {
             let (connection, grpc) = self.etcd_client(client).grpc.as_mut().expect("it was just opened");
             match grpc.open(path, headers) {
                 Ok(Some(stream)) => return (*connection, stream),
-                // The connection accepts no more calls. A new connection accepts at least one.
+                // This connection accepts no more calls. The loop ends, because a new one accepts at least one call.
                 Ok(None) | Err(_) => self.disconnect_etcd_client(client),
             }
         }
@@ -311,7 +311,7 @@ impl World {
                 position += 1;
                 continue;
             };
-            // Like a load balancer, the client avoids a member that has failed.
+            // Like a load balancer, the client may reconnect after a member has been unavailable.
             let is_unavailable = matches!(&reply, Err(Failure::Refused(text) | Failure::Unknown(text)) if text != END);
             should_disconnect |= is_unavailable && (self.phase != Phase::Safety || self.now().0.is_multiple_of(2));
             self.handle_reply(client, position, reply);
@@ -319,7 +319,7 @@ impl World {
         if should_disconnect {
             self.disconnect_etcd_client(client);
         } else if let Some((connection, grpc)) = &mut self.etcd_client(client).grpc {
-            // The next turn notices an error again.
+            // An error can be ignored here, because it comes up again in a later turn.
             let _ = grpc.advance();
             let (connection, bytes) = (*connection, grpc.take_output());
             self.send_segment(connection, true, bytes);
@@ -330,7 +330,7 @@ impl World {
         }
     }
 
-    /// Passes received bytes to HTTP/2. Returns false if the connection is of no more use.
+    /// Passes received bytes to HTTP/2. Returns false if the client should drop the connection.
     fn receive_grpc(&mut self, client: u8) -> bool {
         let Some((connection, grpc)) = &mut self.etcd.clients[usize::from(client)].grpc else { return true };
         let connection = &mut self.etcd.connections[*connection];
@@ -392,7 +392,8 @@ impl World {
     }
 
     fn check_header(&self, context: &Context, reply: &Bytes) -> Verdict {
-        // Every reply of etcd has its header in field 1, and this type has no other field.
+        // Every etcd reply has its header in field 1. `AuthDisableResponse` has only that field, so it can decode the
+        // header of any reply.
         let header = AuthDisableResponse::decode(reply.clone()).ok().and_then(|reply| reply.header);
         let Some(header) = header.filter(|_| !context.path.starts_with("/grpc.health")) else { return Ok(()) };
         ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
@@ -401,7 +402,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether the gateway has seen a leader during the whole call. Some methods read locally without a leader.
+    /// Whether the gateway's member knew a leader throughout the call. When it knows none, some methods read local
+    /// state.
     pub(super) fn had_leader(&self, context: &Context) -> bool {
         self.etcd.leaderless_at.get(&context.node).is_none_or(|at| *at < context.began_at)
     }

@@ -26,13 +26,13 @@ pub(super) struct Connection {
     client: u8,
     pub node: NodeId,
     member_end: MemberEnd,
-    /// The segments in flight to the client, and those to the member. An empty segment ends the stream.
+    /// The segments in flight to the client (index 0) and to the member (index 1). An empty segment ends the stream.
     in_flight: [VecDeque<Bytes>; 2],
     /// For each direction: whether the sender has closed it, or a segment was lost.
     is_cut: [bool; 2],
     /// The bytes that the client has not read yet.
     pub received: Vec<u8>,
-    /// Whether the client's end knows that no more bytes arrive.
+    /// Whether the client's end knows that no more bytes will arrive.
     pub has_ended: bool,
 }
 
@@ -45,7 +45,7 @@ enum MemberEnd {
 }
 
 impl World {
-    /// Opens a connection to a random member. In the liveness phase, that member is stable and, if possible, votes.
+    /// Opens a connection to a random member. In the liveness phase, picks a stable member, and a voter if possible.
     pub(super) fn open_etcd_connection(&mut self, client: u8) -> usize {
         let connection = self.etcd.connections.len();
         let mut members: Vec<NodeId> = match self.phase {
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// Closes one end of a connection. The other end learns of that after all earlier bytes.
+    /// Closes one end of a connection. The other end notices once it has received all earlier bytes.
     pub(super) fn close_etcd_connection(&mut self, connection: usize, is_by_client: bool) {
         self.transmit_segment(connection, is_by_client, Bytes::new());
         let state = &mut self.etcd.connections[connection];

@@ -1,7 +1,7 @@
 //! The driver of a member's gateway. It passes inputs, responses and the member's status as `runtime/` does.
 //!
-//! A gateway begins with its first connection, and dies with the member's process. It is a client of its node, so it is
-//! silent whenever the simulator silences all clients. Its sessions expire meanwhile, and it has to recover from that.
+//! A gateway is created on its first connection, and dies with the member's process. It is a client of its node, so it
+//! is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and it must recover from that.
 
 use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
@@ -88,7 +88,7 @@ impl World {
         self.etcd.compacted = self.etcd.compacted.max(member.oldest_revision.0.cast_signed());
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
-        // The only request for the driver is the readiness check of the health service.
+        // The gateway passes only one kind of request to its driver: the health service's readiness check.
         for request in gateway.take_requests() {
             let response = http::Response::builder().status(if has_leader { 200 } else { 503 });
             gateway.respond_to(request.id, response.body(Bytes::new()).expect("the status is valid"));

@@ -37,7 +37,7 @@ fn method(path: &str) -> MethodDescriptor {
     service.methods().find(|method| method.name() == name).expect("the method is defined")
 }
 
-/// The HTTP request for an encoded message.
+/// Converts a protobuf-encoded message to an HTTP request with a JSON body.
 pub(super) fn request(path: &str, headers: &[(&str, &str)], message: &[u8]) -> Bytes {
     let message = DynamicMessage::decode(method(path).input(), message).expect("the client has encoded it");
     let body = serde_json::to_string(&message).expect("every message has a JSON form");
@@ -48,7 +48,7 @@ pub(super) fn request(path: &str, headers: &[(&str, &str)], message: &[u8]) -> B
         .into()
 }
 
-/// The encoded reply in all the bytes that a connection has received.
+/// Converts an HTTP response to a protobuf-encoded reply. `received` is everything that arrived on the connection.
 pub(super) fn reply(path: &str, received: &[u8]) -> Result<Bytes, CallError> {
     let text = String::from_utf8_lossy(received);
     let body = text.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok());

@@ -1,9 +1,10 @@
 //! Random calls of the service `KV`, and the check of its replies.
 //!
-//! A reply that reports a change must be what the model returns for the state before its revision, and the store must
-//! have made exactly the model's changes at that revision. Any other reply must be what the model returns for the state
-//! at its revision. The log is executed in order, so a call cannot take effect before a revision that was executed when
-//! the call began. Together, these rules are linearizability.
+//! Three rules together amount to linearizability. For a reply with revision R:
+//! - If the reply reports a change, it must match the model's reply in the state at R - 1. The store's changes at R
+//!   must be exactly the model's.
+//! - Any other reply must match the model's reply in the state at R.
+//! - That state must include every revision executed before the call began, because the log is executed in order.
 
 use super::{
     calls::{Context, Failure, Method, Verdict, brief},
@@ -29,14 +30,14 @@ const KEY_COUNT: u64 = 5;
 const COMPACTED: &str = "required revision has been compacted";
 const FUTURE_REVISION: &str = "required revision is a future revision";
 
-/// Draws the parts of one request.
+/// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
     pub random: &'a mut Random,
     pub executed: i64,
     pub compacted: i64,
     value: Bytes,
     lease: i64,
-    /// The keys that the request does not write yet. etcd refuses a transaction that writes a key twice.
+    /// The keys that no part of the request writes so far. etcd refuses a transaction that writes a key twice.
     unwritten: Vec<u64>,
 }
 
@@ -45,7 +46,7 @@ fn key(number: u64) -> Bytes {
 }
 
 impl RequestGenerator<'_> {
-    /// A range among the keys of random calls, or among the keys of the other workloads.
+    /// A random `(key, range_end)`. It may cover keys of the random calls, keys of the other workloads, or both.
     pub fn keys(&mut self) -> (Bytes, Bytes) {
         let first = self.random.below(KEY_COUNT);
         match self.random.below(8) {
@@ -59,7 +60,7 @@ impl RequestGenerator<'_> {
         }
     }
 
-    /// A recent revision, or one at the edge of the last compaction.
+    /// A recent revision, or one within 1 of the last compaction revision.
     pub fn revision(&mut self) -> i64 {
         let is_at_edge = self.compacted > 0 && self.random.one_in(3);
         let (base, spread) = if is_at_edge { (self.compacted + 1, 3) } else { (self.executed, 8) };
@@ -72,7 +73,7 @@ impl RequestGenerator<'_> {
 
     fn range(&mut self) -> RangeRequest {
         let (key, range_end) = self.keys();
-        // Without an order, etcd sorts only a part of the range by the target.
+        // A sort target is set only with a sort order. Without one, etcd may sort only the first `limit + 1` keys.
         let sort_order = self.random.below(3) as i32;
         RangeRequest {
             key,
@@ -137,7 +138,7 @@ impl RequestGenerator<'_> {
     }
 }
 
-/// A compare that holds if a field of the key equals the operand.
+/// A `Compare` that tests one field of the key for equality. `operand` gives the field and the expected value.
 pub(super) fn equals(key: Bytes, operand: TargetUnion) -> Compare {
     let target = match operand {
         TargetUnion::Version(_) => CompareTarget::Version,
@@ -204,7 +205,8 @@ impl World {
         }
     }
 
-    /// Calls the method for a request, and checks the reply. Then `finish` gets the reply with its revision.
+    /// Sends `request` to the matching `KV` method, and checks the reply. Then passes the revision and the reply, or
+    /// the failure, to `finish`.
     pub(super) fn call_kv_method(
         &mut self,
         client: u8,
@@ -283,7 +285,7 @@ impl World {
         Ok(())
     }
 
-    /// An error has no revision. So its cause must have existed at some time during the call.
+    /// An error carries no revision, so it is accepted if its cause existed at any time during the call.
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_seen = if is_serializable(request) { 0 } else { context.executed };
         let read_revision = |requested| if requested > 0 { requested } else { oldest_seen };

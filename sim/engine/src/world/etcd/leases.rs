@@ -1,11 +1,11 @@
 //! Random calls of the services `Lease`, `Lock` and `Election`, and their checks.
 //!
 //! A client gets a lease, and uses it for at most one lock or campaign. The checks are:
-//! - A lease exists for its time to live after the last acknowledged grant or keep-alive was sent, unless a client
-//!   revokes it. After an acknowledged revocation it does not exist, and has no keys.
+//! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
+//!   was sent. After an acknowledged revocation, the lease and its keys are gone.
 //! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest of its queue. The key stays
-//!   until its client releases it or its lease may end. So no two clients hold a lock at once.
-//! - `Leader` and `Observe` report the oldest key at their revision, and `Proclaim` writes only for that key's creator.
+//!   until its client releases it or its lease may have expired. So no two clients hold a lock at once.
+//! - `Leader` and `Observe` report the oldest key at their revision, and only that key's creator can `Proclaim`.
 //! - In the liveness phase nobody refreshes a lease, so every call that waits for a lock must end.
 
 use super::{
@@ -38,7 +38,7 @@ use iosdb_gateway::messages::{
 };
 use std::cell::Cell;
 
-/// The time to live of all leases, in seconds. It is the shortest that etcd's protocol has.
+/// The time to live of all leases, in seconds. It is the shortest that etcd's protocol can express.
 const TTL: i64 = 1;
 /// The part of the time to live on which a client relies, if clock rates differ by at most [`SKEW_MAX_PPM`].
 const RELIABLE_TTL: Span = Span::millis(990);
@@ -57,7 +57,7 @@ pub(super) struct Lease {
     is_revocation_sent: bool,
     /// When a client learned that the lease does not exist any more.
     ended_at: Option<Time>,
-    /// The key that has won with this lease, until its client sends a release.
+    /// The key that won the lock or election with this lease. Cleared when its client sends a release.
     held: Option<LeaderKey>,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct LeaseHolder {
     /// The client's latest lease, or 0.
     pub lease: i64,
     has_contended: bool,
-    /// The key with which the client has last won. It may have been deleted since.
+    /// The key with which the client last won the lock or election. It may have been deleted since.
     won: Option<LeaderKey>,
 }
 
@@ -106,7 +106,8 @@ impl World {
         Ok(())
     }
 
-    /// Log time runs no faster than the fastest clock, and a refresh is executed after it was sent.
+    /// Whether the lease is guaranteed to exist now. The client may count the TTL from when it sent a refresh, because
+    /// the refresh is executed later, and log time runs no faster than the fastest clock.
     fn must_exist(&self, id: i64) -> bool {
         self.etcd.leases.get(&id).is_some_and(|lease| !lease.is_revocation_sent && self.now() < lease.valid_until)
             && max_clock_skew(&self.scenario) <= SKEW_MAX_PPM
@@ -258,7 +259,7 @@ impl World {
         Ok(leader)
     }
 
-    /// Checks that the key of every client that may rely on its lock is still the oldest.
+    /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have ended.
     fn check_holders(&self) -> Verdict {
         let head = self.head_of_queue(self.executed_revision());
         for held in self.etcd.leases.values().filter_map(|lease| lease.held.as_ref()) {
@@ -276,7 +277,7 @@ impl World {
         self.check_lease_ended(lease)
     }
 
-    /// Whether the key of `leader` exists at a revision, and was not created again.
+    /// Whether the key of `leader` exists at `revision` and still has its original create revision.
     fn is_leader_at(&self, leader: &LeaderKey, revision: i64) -> bool {
         self.etcd.revisions.entries(&leader.key, b"", revision).any(|entry| entry.create_revision == leader.rev)
     }

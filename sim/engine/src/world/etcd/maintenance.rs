@@ -1,7 +1,7 @@
 //! Random calls of the services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
 //!
-//! Only the plan of a scenario changes the members, because the fault budget has to know each change in advance. So the
-//! calls that change members name a member that does not exist, and must be refused.
+//! Only a scenario's plan may change the membership, because the fault budget has to know each change in advance. So
+//! every membership change requested here names an unknown member, and must be refused.
 
 use super::{
     calls::{Context, Failure, Method, Verdict, brief},
@@ -20,7 +20,7 @@ use std::{cell::Cell, fmt::Debug};
 
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
-/// Methods with an empty request, whose reply is only checked for its header.
+/// Methods that take an empty request. Only the header of their reply is checked.
 const SIMPLE_METHODS: [&str; 5] = [
     "/etcdserverpb.Maintenance/Defragment",
     "/etcdserverpb.Auth/AuthDisable",
@@ -86,7 +86,8 @@ impl World {
         });
     }
 
-    /// The oracles of the protocol check the transfer. It may be refused for many reasons, which are free text.
+    /// Accepts any result, because a leadership transfer may be refused with many different messages. The protocol's
+    /// oracles check the transfer itself.
     fn call_move_leader(&mut self, client: u8, random: &mut Random) {
         let request = MoveLeaderRequest { target_id: 1 + random.below(u64::from(self.scenario.cluster.nodes)) };
         self.call(
@@ -115,7 +116,7 @@ impl World {
         });
     }
 
-    /// While the member has a leader, a backup has every write from before the call.
+    /// If the member knows a leader throughout the call, the backup must contain every write from before the call.
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {

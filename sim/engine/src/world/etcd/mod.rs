@@ -1,11 +1,12 @@
 //! Clients that speak etcd's protocol, and the real gateway on each member.
 //!
 //! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. An etcd client is a part of a
-//! simulated client, so the two share pauses, crashes and links. Its operations of the workload are in the common
-//! history, with those of native clients. All other calls write only keys under `etcd/`.
+//! simulated client, so the two share pauses, crashes and links. Its workload operations go into the same
+//! history as those of native clients. All its other calls write only keys under `etcd/`.
 //!
-//! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once:
-//! its contents against a naive model of etcd at that revision, and its revision against the start of the call.
+//! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once.
+//! Its contents must match a naive model of etcd at that revision. Unless the call allows a stale reply, the revision
+//! must be at least the one that was current when the call began.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -13,7 +14,7 @@
 //! | [`connections`] | byte streams on the simulated links |
 //! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
 //! | [`model`] | the store at every revision, and the meaning of etcd's requests |
-//! | [`operations`] | operations of the workload as etcd calls |
+//! | [`operations`] | workload operations, sent as etcd calls |
 //! | [`kv`], [`watches`], [`leases`], [`maintenance`] | random calls to each service, and their checks |
 
 mod calls;
@@ -40,11 +41,11 @@ use iosdb_core::{NodeId, Span, Time};
 use std::collections::BTreeMap;
 
 /// The additional time that etcd clients get in the liveness phase. The gateway's timeouts do not depend on the
-/// scenario: a call can fail after 7 s because of a session or a leader from before the healing, and so can its retry
-/// after the last crash.
+/// scenario. A call can take 7 s to fail if it uses a session or a leader from before the cluster healed. After the
+/// last crash, the same can happen to its retry.
 const RECOVERY_TIME: Span = Span::secs(30);
 
-/// Whether this is one of the keys that only etcd calls outside the history write.
+/// Whether this key is reserved for the etcd calls that are not recorded in the history.
 pub(super) fn is_etcd_key(key: &[u8]) -> bool {
     key.starts_with(b"etcd/")
 }
@@ -56,7 +57,7 @@ pub(super) struct Etcd {
     connections: Vec<connections::Connection>,
     clients: Vec<calls::EtcdClient>,
     revisions: model::Revisions,
-    /// The highest revision up to which a gateway has seen its member's history compacted.
+    /// The highest compaction revision that any gateway has seen at its member.
     compacted: i64,
     /// When each gateway last saw its member without a leader.
     leaderless_at: BTreeMap<NodeId, Time>,
@@ -92,7 +93,7 @@ pub enum EtcdStep {
     },
 }
 
-/// The kinds of actions that a scenario counts separately.
+/// The kinds of client actions. A scenario sets the number of each kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Activity {
     Calls = 1,
@@ -144,7 +145,7 @@ impl World {
         }
     }
 
-    /// Ends all etcd clients, and silences the gateways. The calm stretch measures failovers of native clients.
+    /// Ends all etcd clients, and silences the gateways. The calm stretch times failovers with native clients only.
     pub(super) fn end_etcd_clients(&mut self) {
         for mut client in std::mem::take(&mut self.etcd.clients) {
             client.timer.cancel(&mut self.queue);
@@ -200,8 +201,8 @@ impl World {
         if self.etcd.clients.is_empty() { Span::ZERO } else { RECOVERY_TIME }
     }
 
-    /// Describes a watch that lacks events, or a call that still waits for a lock. A gateway depends on its member's
-    /// link to the leader, so nothing is required while the leader is not a stable member.
+    /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not a
+    /// stable member, because a gateway depends on its member's link to the leader.
     pub(super) fn unfinished_etcd_work(&self) -> Option<String> {
         let unfinished = self.etcd.clients.iter().enumerate().find_map(|(id, client)| {
             if client.watches.is_lagging(&self.etcd.revisions, self.executed_revision()) {
@@ -229,7 +230,7 @@ impl Random {
     }
 }
 
-/// Returns an error with a formatted text unless the condition holds.
+/// Returns an error with a formatted message unless the condition holds.
 macro_rules! ensure {
     ($condition:expr, $($text:tt)*) => {{
         let holds: bool = $condition;
@@ -240,7 +241,7 @@ macro_rules! ensure {
 }
 use ensure;
 
-/// The reply of a call. After a failure, returns from the check, and accepts only failures that any call may have.
+/// Unwraps the reply of a call. If the call failed, returns the verdict of `Failure::check` from the enclosing check.
 macro_rules! or_check_failure {
     ($reply:expr) => {
         match $reply {

@@ -31,7 +31,7 @@ pub(super) fn entry_of(event: &Event) -> &KeyValue {
     event.kv.as_ref().expect("an event has an entry")
 }
 
-/// Whether a range of etcd contains `key`.
+/// Whether `key` is in the etcd key range from `first` to `end` (etcd's `range_end`).
 pub(super) fn contains(first: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         b"" => key == first,
@@ -97,7 +97,7 @@ impl<'a> Execution<'a> {
         Self { revisions, base, writes: BTreeMap::new() }
     }
 
-    /// Returns `None` if the request keeps the value or the lease of a key that does not exist.
+    /// Returns `None` if a put sets `ignore_value` or `ignore_lease` for a key that does not exist.
     pub fn execute(&mut self, request: &Request) -> Option<Response> {
         Some(match request {
             Request::RequestRange(range) => Response::ResponseRange(self.range(range)),
@@ -181,8 +181,8 @@ impl<'a> Execution<'a> {
         Some(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
     }
 
-    /// All compares see the state before the request, including those of nested transactions. An empty range counts as
-    /// one entry of zeros, which has no value.
+    /// Every compare, even in a nested transaction, sees the state before the request. If the range is empty, a compare
+    /// of the value fails, and all other fields count as 0.
     fn holds(&self, compare: &Compare) -> bool {
         let target = compare.target_union.as_ref().expect("simulated clients give an operand");
         let holds_for = |entry: &KeyValue| {

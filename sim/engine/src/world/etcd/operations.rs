@@ -1,4 +1,4 @@
-//! Operations of the workload as etcd calls. They use the same keys as native clients, and are in the same history.
+//! Workload operations, sent as etcd calls. They use the same keys as native clients, and are in the same history.
 
 use super::{
     calls::{Failure, Method, Timeout},
@@ -23,11 +23,11 @@ use iosdb_gateway::messages::{
     mvccpb::KeyValue,
 };
 
-/// The timeout of an operation of the liveness phase. It exceeds the gateway's own timeout.
+/// The timeout of an operation in the liveness phase. It exceeds the gateway's own timeout.
 const FINAL_TIMEOUT: Span = Span::secs(8);
 
-/// The user agent of an operation names its position in the history. The gateway passes the user agent to the node, so
-/// the simulator learns the session and the sequence number of each write.
+/// The `user-agent` header for the operation at this position in the history. The gateway passes it on to the node, so
+/// the simulator can match each write to its session and sequence number.
 pub(super) fn agent_of_position(position: usize) -> String {
     format!("operation/{position}")
 }
@@ -122,7 +122,8 @@ fn outcome_of(verbs: &[Verb], revision: i64, response: &Response) -> Outcome {
 
 impl World {
     /// Sends the operation at this position of the history through a gateway. Returns false if the native client has to
-    /// send it. In the liveness phase, only a native client is sure to reach a leader that is not a stable member.
+    /// send it instead. For example, if the leader in the liveness phase is not a stable member, only a native client
+    /// is sure to reach it.
     pub(in crate::world) fn send_as_etcd_call(&mut self, position: usize) -> bool {
         let OperationRecord { client, origin, .. } = self.records[position];
         let timeout = match origin {

@@ -1,9 +1,10 @@
 //! The watch stream of an etcd client, and the check of every response on it.
 //!
 //! The client behaves like etcd's Go client. It remembers for each watch the revision after the last event or progress
-//! notification, and resumes there on a new stream. A response must hold exactly the recorded events from that revision
-//! up to its own. This covers order, uniqueness, gaps and whole revisions. A progress notification must neither pass an
-//! undelivered event, nor go back: the client would then get events again after it has resumed.
+//! notification, and resumes there on a new stream. A response must hold exactly the watch's recorded events from that
+//! revision up to the revision of its last event. This detects reordered, repeated and missing events, and split
+//! revisions. A progress notification must not skip an undelivered event. Nor may its revision go back, because the
+//! client would then get events twice after resuming.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -46,7 +47,7 @@ pub(super) struct Watches {
 }
 
 struct Watch {
-    /// Its start revision is kept current: every earlier event has arrived.
+    /// The start revision in this request advances with the watch: every earlier event has arrived.
     request: WatchCreateRequest,
     /// `None` until the current stream has confirmed the watch.
     id: Option<i64>,
@@ -56,7 +57,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// The events up to `last` that the watch has not received.
+    /// The events that the watch has not yet received, up to the revision `last`.
     fn missing(&self, revisions: &Revisions, last: i64) -> impl Iterator<Item = Event> {
         let WatchCreateRequest { key, range_end, filters, prev_kv, start_revision, .. } = &self.request;
         // A filter has the same number as the type of event that it removes.
@@ -66,7 +67,7 @@ impl Watch {
         revisions.events(*start_revision, last).iter().filter(matches).map(convert)
     }
 
-    /// Checks that `events` are all events up to `last`, and continues after that revision.
+    /// Checks that `events` are exactly the missing events up to the revision `last`, and moves the watch past it.
     fn advance(&mut self, revisions: &Revisions, events: &[Event], last: i64) -> Verdict {
         let next = self.request.start_revision;
         ensure!(
@@ -86,7 +87,7 @@ impl Watch {
 }
 
 impl Watches {
-    /// Whether a watch waits for a confirmation, for an event, or for a notification of the revision `last`.
+    /// Whether a watch waits for a confirmation, for an event, or for a progress notification that reaches `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
         let is_lagging = |watch: &Watch| watch.id.is_none() || watch.missing(revisions, last).next().is_some();
@@ -95,7 +96,7 @@ impl Watches {
 }
 
 impl World {
-    /// Creates or cancels a watch, asks for progress, or moves to another member.
+    /// Creates or cancels a watch, requests a progress notification, or closes the connection.
     pub(super) fn use_watch_stream(&mut self, client: u8, random: &mut Random) {
         let watches = &mut self.etcd_client(client).watches.watches;
         let count = watches.len();
@@ -160,7 +161,7 @@ impl World {
         }
     }
 
-    /// Opens a stream for all watches, if that is due.
+    /// Opens a new stream for all watches of the client, once `resume_at` is reached.
     pub(super) fn resume_watches(&mut self, client: u8) {
         let now = self.now();
         let state = &mut self.etcd_client(client).watches;
@@ -231,7 +232,8 @@ impl World {
         watch.advance(revisions, &response.events, last)
     }
 
-    /// A watch without a start revision must not see a write that was complete before the watch was requested.
+    /// Checks the confirmation of a watch. A watch without a start revision must not see a write that was complete
+    /// before the watch was requested.
     fn check_watch_created(&mut self, context: &Context, response: &WatchResponse, revision: i64) -> Verdict {
         ensure!(!response.canceled, "a valid watch is refused: {}", response.cancel_reason);
         let (id, watches) = (response.watch_id, &mut self.etcd_client(context.client).watches.watches);
@@ -248,7 +250,8 @@ impl World {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Only its client and a compaction may end a watch. After a compaction, the client watches what is left.
+    /// Checks that the watch was ended by its client or by a compaction. After a compaction, the client watches again
+    /// from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
             ensure!(watch.is_canceled, "a watch ends without a cause: {:?}", response.cancel_reason);
@@ -263,7 +266,7 @@ impl World {
         );
         self.outcome.marks.insert(Mark::EtcdWatchCompacted);
         if !watch.is_canceled {
-            // The id of the old watch stays in use until the client cancels it.
+            // The new watch gets an automatic id, because the old id stays in use until the client cancels it.
             self.create_watch(client, WatchCreateRequest { watch_id: 0, ..watch.request });
         }
         Ok(())

@@ -1,10 +1,10 @@
-//! Tests that each rule fires when a waiter of a healthy cluster is not woken up, and only while its path is healthy.
+//! Tests that the oracle reports a waiter that is not woken up, but only while the waiter's path is healthy.
 
 use super::*;
 use crate::world::scheduled::Scheduled;
 
-/// Runs a healthy cluster, and discards the items that `is_lost` selects after two seconds. The oracle does not learn
-/// of these losses, so they look like lost wake-ups. Returns the text of the violation.
+/// Runs a healthy cluster. After the first two seconds, discards the scheduled items that `is_lost` selects. The oracle
+/// does not learn of these losses, so they look like lost wake-ups. Returns the text of the violation.
 fn violation(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<String> {
     let text = format!("ios-scenario 1\nseed 5\n{lines}\nrun 8s\nliveness off\n");
     let mut world = World::default();
@@ -22,7 +22,7 @@ fn violation(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<Str
     world.outcome.violation.inspect(|found| assert_eq!(found.oracle, Oracle::Wakeup, "{found}")).map(|found| found.text)
 }
 
-/// Clients that do not notice a silent watch during the run.
+/// The clients' timeouts are longer than the run, so they never notice that a watch has gone silent.
 const CLUSTER: &str = "cluster clients=3 heartbeat=10ms election_timeout=100ms client_retry=20s client_deadline=20s";
 const WATCHES: &str = "workload ops=400 keys=2 watches=2 think=10ms..50ms";
 
