@@ -15,7 +15,7 @@
 //!   that entry, and votes only in earlier epochs. Members that have the entry refuse the older program's links.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
 //!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
-//!   directory ([`Journal::mark`](crate::journal::Journal::mark)).
+//!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
 //!
 //! Formats are stable. `core/tests/levels/` has a data directory of each level. All later versions must open them.
 
