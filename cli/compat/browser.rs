@@ -73,6 +73,7 @@ fn browser_draws_all_events() {
     }
 }
 
+/// The prefix `timed_` marks a test that measures time. `.ci/run` runs such tests in a separate step.
 #[test]
 fn timed_handlers_of_a_large_page_are_quick() {
     let page = html(&draw(BUSY_SCENARIO));

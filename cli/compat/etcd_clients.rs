@@ -9,15 +9,15 @@ use std::{fs, path::Path, process::Command};
 
 const PAGE: &str = include_str!("../../docs/etcd-clients.md");
 
-/// Runs the page's example for `language` against a new cluster. `command` builds the command that runs the example's
-/// source code.
-fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, String) -> Command) {
+/// Runs the page's example for `language` against a new cluster. `build_command` gets a directory and the example's
+/// source code, and returns the command that runs the example.
+fn run(language: &'static str, greeting: &str, build_command: impl FnOnce(&Path, String) -> Command) {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let address = cluster.etcd_address(0);
     let program = lines(PAGE, language).join("\n");
     let program = program.replace("127.0.0.1", &address.ip().to_string()).replace("2379", &address.port().to_string());
-    let mut command = command(cluster.root.path(), program);
+    let mut command = build_command(cluster.root.path(), program);
     clean(&mut command);
     let output = command.output().unwrap();
     let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -46,7 +46,7 @@ fn the_program_in_javascript_runs() {
 
 /// The directory in which Debian installs Go libraries.
 const GO_PATH: &str = "/usr/share/gocode";
-/// The import path of the Go client on the page, and its path in Debian's older version.
+/// The import path of the Go client on the page, and the import path of the older client that Debian ships.
 const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];
 
 fn go(arguments: &[&str]) -> Command {

@@ -68,38 +68,38 @@ impl Etcd {
 
 #[test]
 fn etcd_is_imported_even_if_it_restarts() {
-    let (to, address) = (cluster(), unique_loopback_address());
-    let etcd = Etcd::start(address, to.root.path());
+    let (target, address) = (cluster(), unique_loopback_address());
+    let etcd = Etcd::start(address, target.root.path());
     let lease = etcd.etcdctl(&["lease", "grant", "60"]);
     let lease = lease.split(' ').nth(1).expect("the id is the second word");
     etcd.etcdctl(&["put", "a", "1", "--lease", lease]);
     etcd.etcdctl(&["put", "b", "1"]);
-    let mut import = Import::start(&to, &etcd.url, &[]);
+    let mut import = Import::start(&target, &etcd.url, &[]);
     import.expect("2 keys are copied");
     etcd.etcdctl(&["del", "b"]);
-    eventually("the deletion is copied", || to.ios(&["ls"]) == "a, 1\n");
+    eventually("the deletion is copied", || target.ios(&["ls"]) == "a, 1\n");
     drop(etcd);
     import.expect("trying again");
-    let etcd = Etcd::start(address, to.root.path());
+    let etcd = Etcd::start(address, target.root.path());
     etcd.etcdctl(&["put", "c", "1"]);
-    eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nc, 1\n");
+    eventually("a new key is copied", || target.ios(&["ls"]) == "a, 1\nc, 1\n");
     let ended = import.end();
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys and 1 leases"), "{ended:?}");
-    assert!(to.ios(&["lease", "show", lease]).ends_with("\na\n"));
+    assert!(target.ios(&["lease", "show", lease]).ends_with("\na\n"));
 }
 
 #[test]
 fn an_etcd_with_tls_is_imported() {
-    let to = cluster();
-    let etcd = Etcd::start_with_tls(unique_loopback_address(), to.root.path());
+    let target = cluster();
+    let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "a", "1"]);
     let tls_options: Vec<&str> = etcd.tls_options.iter().map(|word| &**word).collect();
-    let refused = Import::start(&to, &etcd.url, &tls_options[..2]).wait();
+    let refused = Import::start(&target, &etcd.url, &tls_options[..2]).wait();
     assert!(refused.code == Some(6) && refused.notices.contains("etcd: "), "without a certificate: {refused:?}");
-    let mut import = Import::start(&to, &etcd.url, &tls_options);
+    let mut import = Import::start(&target, &etcd.url, &tls_options);
     import.expect("1 keys are copied");
     etcd.etcdctl(&["put", "b", "1"]);
-    eventually("a new key is copied", || to.ios(&["ls"]) == "a, 1\nb, 1\n");
+    eventually("a new key is copied", || target.ios(&["ls"]) == "a, 1\nb, 1\n");
     let ended = import.end();
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
@@ -133,7 +133,7 @@ fn etcdctl_mirrors_in_both_directions() {
 }
 
 /// A shell command that runs `line` from the documentation. It runs in the cluster's directory, without any `IOS_`
-/// variable.
+/// environment variable.
 fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -143,17 +143,17 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
 }
 
 #[test]
-fn kubernetes_page_import_works() {
-    let to = cluster();
-    let etcd = Etcd::start_with_tls(unique_loopback_address(), to.root.path());
+fn the_import_command_of_the_kubernetes_page_works() {
+    let target = cluster();
+    let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "/registry/a", "1"]);
     let line = include_str!("../../docs/kubernetes.md").lines().find(|line| line.starts_with("ios import")).unwrap();
     let line = line.replace("https://127.0.0.1:2379", &etcd.url).replace("/etc/ios/ios.toml", "../ios.toml");
     let line = line.replace("etcd/ca.crt", "../ca").replace("apiserver-etcd-client.crt", "../cert");
     let line = line.replace("apiserver-etcd-client.key", "../key");
-    let mut import = Import::run(shell(&to, &line).current_dir(to.data(0)));
+    let mut import = Import::run(shell(&target, &line).current_dir(target.data(0)));
     import.expect("1 keys are copied");
-    assert_eq!((import.end().code, &*to.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
+    assert_eq!((import.end().code, &*target.ios(&["ls"])), (Some(0), "/registry/a, 1\n"));
 }
 
 #[test]

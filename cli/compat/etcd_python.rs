@@ -39,7 +39,7 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     require_installation();
-    // The test of loopback host names uses the port just below this one.
+    // A test in `cli/tests/program/startup.rs` derives its port in the same way, and gets the one just below.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_with_config(1, |addresses| {
         let host = addresses[0];
@@ -56,11 +56,11 @@ fn the_tests_of_etcd3gw_pass() {
 /// aetcd uses gRPC. Slow tests of watches and locks are skipped.
 #[test]
 fn the_tests_of_aetcd_pass() {
-    let directory = require_installation();
+    let python_prefix = require_installation();
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut pytest = python(&PYTEST);
     pytest.env("TEST_ETCD_HTTP_URL", format!("http://{}", cluster.etcd_address(0))).current_dir(cluster.root.path());
-    let tests = format!("{directory}/aetcd-1.0.0/tests/integration");
+    let tests = format!("{python_prefix}/aetcd-1.0.0/tests/integration");
     run_suite("aetcd", &["watch_key", "lock_expire", "lock_refresh"], pytest, &[&tests]);
 }

@@ -98,7 +98,7 @@ fn etcdctl_commands_work() {
     CLUSTER_COMMANDS.iter().for_each(|(arguments, expected)| check(&cluster, arguments, expected));
     assert_eq!(ask(&cluster, "alarm list", ""), "");
 
-    // A snapshot is saved from one member.
+    // `snapshot save` takes only one endpoint.
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
@@ -176,18 +176,20 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let marker_file = cluster.root.path().join("held");
-    let hold = format!("touch {0}; while [ -e {0} ]; do sleep 0.05; done", marker_file.display());
-    let lock = |arguments: &[&str]| {
+    let hold_script = format!("touch {0}; while [ -e {0} ]; do sleep 0.05; done", marker_file.display());
+    let ios_lock = |arguments: &[&str]| {
         let mut command = cluster.command(&["lock"]);
         command.args(arguments);
         command
     };
-    let holders =
-        [etcdctl(&cluster, &[0], &["lock", "--", "x", "sh", "-c", &hold]), lock(&["x", "--", "sh", "-c", &hold])];
+    let holders = [
+        etcdctl(&cluster, &[0], &["lock", "--", "x", "sh", "-c", &hold_script]),
+        ios_lock(&["x", "--", "sh", "-c", &hold_script]),
+    ];
     for mut holder in holders {
         let mut holder = Process(holder.spawn().unwrap());
         eventually("the lock is held", || marker_file.exists());
-        let attempt = lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
+        let attempt = ios_lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
         assert_eq!(attempt.status.code(), Some(9), "the lock was not obtained in time");
         let mut waiter = Process(etcdctl(&cluster, &[0], &["lock", "x", "echo", "mine"]).spawn().unwrap());
         std::thread::sleep(std::time::Duration::from_millis(300));
@@ -196,7 +198,7 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
         assert!(holder.0.wait().unwrap().success());
         assert!(waiter.0.wait().unwrap().success());
     }
-    assert_success(&lock(&["x", "--", "true"]).output().unwrap());
+    assert_success(&ios_lock(&["x", "--", "true"]).output().unwrap());
 }
 
 #[test]
@@ -237,18 +239,20 @@ fn clients_with_a_certificate_use_tls() {
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
-    // The leader is the one to survive, because it notices the lost quorum only after a timeout.
+    // The test keeps the leader running, because a leader notices the lost quorum only after a timeout.
     let survivor = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);
     (0..3).filter(|id| *id != survivor).for_each(|id| cluster.kill(id));
-    let ask = |arguments: &[&str]| etcdctl(&cluster, &[survivor], arguments);
+    let at_survivor = |arguments: &[&str]| etcdctl(&cluster, &[survivor], arguments);
     // `lease list` has no timeout of its own, so poll for its exit instead of blocking.
-    let mut list = Process(ask(&["lease", "list"]).spawn().unwrap());
+    let mut list = Process(at_survivor(&["lease", "list"]).spawn().unwrap());
     eventually("the leases are listed", || list.0.try_wait().unwrap().is_some());
     assert!(std::io::read_to_string(list.0.stdout.take().unwrap()).unwrap().contains(lease.trim()));
     let file = cluster.root.path().join("saved");
-    assert_success(&ask(&["snapshot", "save", file.to_str().unwrap(), "--command-timeout=20s"]).output().unwrap());
+    assert_success(
+        &at_survivor(&["snapshot", "save", file.to_str().unwrap(), "--command-timeout=20s"]).output().unwrap(),
+    );
     assert!(fs::read(file).unwrap().windows(4).any(|part| part == b"kept"));
     // `etcdctl watch` requires a leader, so this watch uses HTTP directly.
     let body = r#"{"create_request":{"key":"Yg=="}}{"create_request":{"key":"YQ==","start_revision":1}}"#;

@@ -44,7 +44,8 @@ impl SmallDisk {
         Self(Mount::new(&["-t", "tmpfs", "-o", &format!("size={bytes},mode=0700"), "ios-test"], path))
     }
 
-    /// Moves the data of a stopped member to this disk, leaves a symbolic link, and returns the new path.
+    /// Moves the data of a stopped member to this disk, leaves a symbolic link at the old path, and returns
+    /// the new path.
     fn move_data_here(&self, cluster: &Cluster, id: u8) -> PathBuf {
         let (old, new) = (cluster.data(id), self.0.0.join("data"));
         assert_success(&Command::new("cp").arg("-a").arg(&old).arg(&new).output().unwrap());
@@ -71,7 +72,7 @@ impl SmallDisk {
 
 #[test]
 fn following_the_doctors_advice_fixes_a_full_disk() {
-    // Declared first, so that it is dropped after the member that uses it.
+    // The folder and the disk are declared first, so that they are dropped after the member that uses them.
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
     let mut advised = AdvisedCluster::new();

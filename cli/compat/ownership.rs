@@ -17,7 +17,7 @@ fn root_owned_files(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn root_leaves_no_files_in_the_directory_of_a_service() {
+fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     require_root();
     tool("setpriv");
     let (cluster, program) = unprivileged(2);

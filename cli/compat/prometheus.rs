@@ -43,6 +43,7 @@ fn constant_series(instance: u8, page: &str) -> Vec<(String, String)> {
     samples.map(|line| line.rsplit_once(' ').unwrap()).map(|(name, value)| series(instance, name, value)).collect()
 }
 
+/// A time series of the member `instance` for `promtool`. `values` is a constant, or uses the notation `a+bxN`.
 fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
     let values = if values.contains('x') { values.to_owned() } else { format!("{values}+0x70") };
@@ -62,7 +63,7 @@ fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
 }
 
 #[test]
-fn alerts_compare_the_members() {
+fn alerts_fire_when_members_differ() {
     for (alert, metric, normal, abnormal) in [
         ("IosOtherCluster", "ios_cluster_info{cluster_id=\"a\"}", "1", ("ios_cluster_info{cluster_id=\"b\"}", "1")),
         ("IosVersionsDiffer", "ios_build_info{version=\"1\"}", "1", ("ios_build_info{version=\"2\"}", "1")),
@@ -92,7 +93,7 @@ fn metrics_of_a_member() -> String {
     get(cluster.http_address(0), "/metrics").1
 }
 
-/// This test sets each condition's metric by hand. `cli/tests/program/conditions` tests that a member sets it.
+/// This test sets each condition's metric by hand. `cli/tests/program/conditions` tests that members set the metric.
 #[test]
 fn each_alert_fires_only_while_its_condition_holds() {
     let page = metrics_of_a_member();

@@ -16,8 +16,9 @@ const README: &str = include_str!("../../README.md");
 #[test]
 fn readme_transcript_matches() {
     tool("curl");
-    let start = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
-    let dev = Dev::start(&start.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
+    let dev_arguments =
+        lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
+    let dev = Dev::start(&dev_arguments.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());
     let root = tempfile::tempdir().unwrap();
     fs::create_dir_all(root.path().join("target/release")).unwrap();
     symlink(IOS, root.path().join("target/release/ios")).unwrap();

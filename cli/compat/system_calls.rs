@@ -48,7 +48,7 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
 fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
-    // If `strace` is killed, the member keeps running. `--until-eof` makes it stop when its stdin is closed.
+    // If `strace` is killed, the member keeps running. `--until-eof` stops the member when its stdin is closed.
     let serve = cluster.command(&["serve", "--until-eof"]);
     let mut strace = tool("strace");
     clean(&mut strace);
@@ -97,7 +97,7 @@ impl Drop for SlowDisk {
 
 #[test]
 fn a_slow_disk_is_reported_by_the_log_and_by_the_doctor() {
-    // The threshold is as high as 500 ms, because the machine's real disk may be slow for a moment.
+    // The threshold is a generous 500 ms, because the machine's real disk may be slow for a moment.
     let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
     cluster.leader();
     cluster.ios(&["put", "a", "0"]);

@@ -26,19 +26,19 @@ impl Member {
         assert_success(&Command::new("sh").args(["-ec", line]).current_dir(self.0.root.path()).output().unwrap());
     }
 
-    fn self_sign(&self, name: &str, key: &str) {
+    fn self_sign(&self, name: &str, key_command: &str) {
         let host = self.0.addresses[0];
         self.run(&format!(
-            "openssl {key} >{name}.key
+            "openssl {key_command} >{name}.key
              openssl req -x509 -key {name}.key -subj /CN={name} -addext subjectAltName=IP:{host} -out {name}.crt"
         ));
     }
 
-    fn issue(&self, name: &str, issuer: &str, key: &str, days: i32, extension: &str) {
+    fn issue(&self, name: &str, issuer: &str, key_command: &str, days: i32, extension: &str) {
         let extensions = format!("subjectAltName=IP:{}\n{extension}", self.0.addresses[0]);
         fs::write(self.0.root.path().join("extensions"), extensions).unwrap();
         self.run(&format!(
-            "openssl {key} >{name}.key
+            "openssl {key_command} >{name}.key
              openssl req -new -key {name}.key -subj /CN={name} |
              openssl x509 -req -CA {issuer}.crt -CAkey {issuer}.key -days {days} -extfile extensions -out {name}.crt"
         ));
@@ -55,7 +55,8 @@ impl Member {
         ));
     }
 
-    /// Starts the member with a copy of `certificate`. It trusts client certificates from `authorities`.
+    /// Starts the member with a copy of `certificate`. The member trusts client certificates from the files that
+    /// `authorities` lists.
     fn start(&mut self, certificate: &str, authorities: &str) {
         self.run(&format!(
             "cp {certificate}.crt own.crt; cp {certificate}.key own.key; cat {authorities} >trusted.crt"
@@ -124,8 +125,8 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 #[test]
 fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
-    // There are two invalid issuers. `false` is an untrusted CA with the same subject as the trusted one. `good` is
-    // trusted, but is not a CA.
+    // There are two invalid issuers. The one named `false` is an untrusted CA with the same subject as the trusted CA.
+    // The one named `good` is trusted, but is not a CA.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
     member.issue_version_1("by-a-client", "good", 30);

@@ -18,7 +18,7 @@ pub fn search_path() -> OsString {
     env::join_paths(local.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
 }
 
-/// A command for this program. Panics if it is missing.
+/// A command that runs the program `name`. Panics if the program is missing, so a call also serves as a check.
 pub fn tool(name: &str) -> Command {
     let found = env::split_paths(&search_path()).map(|directory| directory.join(name)).find(|path| path.is_file());
     let mut command = Command::new(found.unwrap_or_else(|| panic!("{name} is missing. {INSTALL_HINT}")));

@@ -26,7 +26,7 @@ pub fn local_members(file: &ClusterFile) -> Vec<NodeId> {
     let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
     std::thread::scope(|scope| {
         let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_local(&it.peer)))).collect();
-        lookups.into_iter().filter_map(|(id, is_local)| is_local.join().ok()?.then_some(id)).collect()
+        lookups.into_iter().filter_map(|(id, lookup)| lookup.join().ok()?.then_some(id)).collect()
     })
 }
 
@@ -110,6 +110,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     }
 }
 
+/// Whether an address that resolves to loopback here does so on every machine, as an IP address or `localhost` does.
 fn is_loopback_everywhere(address: &str) -> bool {
     matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
 }
@@ -132,7 +133,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // A wrong-port error names the kind of port that answered by its keys in `ios.toml`, such as `peer`.
+            // A wrong-port error says which kind of port answered. It uses the keys of `ios.toml`, such as `peer`.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

@@ -128,12 +128,12 @@ fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_explicit("output"));
     let words = line.iter().take_while(|word| *word != "--").map(|word| word.as_encoded_bytes());
     let names = ["--json", "--output", "-o", "--write-out", "-w"];
-    let last = words.filter(|word| names.iter().any(|name| word.starts_with(name.as_bytes()))).last();
-    let is_json = is_explicit("json") && (output.is_none() || last == Some(b"--json"));
+    let last_option = words.filter(|word| names.iter().any(|name| word.starts_with(name.as_bytes()))).last();
+    let is_json = is_explicit("json") && (output.is_none() || last_option == Some(b"--json"));
     if is_json { Some(Format::Json) } else { output }
 }
 
-/// Returns an error for the first environment variable that looks like a misspelling of a known one. Ignoring a
+/// An error message for the first environment variable that looks like a misspelling of a known one. Ignoring a
 /// misspelt `IOS_ENDPOINTS`, for example, would send the command to another cluster.
 fn misspelt_variable(variables: &[String], command: &clap::Command) -> Option<String> {
     let variables_of = |command: &clap::Command| {

@@ -99,16 +99,16 @@ fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
     let values = config::cluster_values(&in_force.draft);
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
-            let epoch = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
+            let epoch_fields = [("epoch", in_force.epoch.0.into()), ("first", in_force.first.0.into())];
             let values = values.iter().map(|(key, value)| (*key, config::to_json(value)));
-            line(serde_json::Value::from_iter(epoch.into_iter().chain(values)))?;
+            line(serde_json::Value::from_iter(epoch_fields.into_iter().chain(values)))?;
         }
         Format::Simple | Format::Table | Format::Wide => {
             let pairs: Vec<_> =
                 values.iter().map(|(key, value)| format!("{key}={}", value.trim_matches('"'))).collect();
             // The settings are split over two lines, to fit a terminal.
-            let (first, second) = pairs.split_at(pairs.len() / 2);
-            line(format_args!("{}\n{}", first.join(" "), second.join(" ")))?;
+            let (first_line, second_line) = pairs.split_at(pairs.len() / 2);
+            line(format_args!("{}\n{}", first_line.join(" "), second_line.join(" ")))?;
             print_epoch(in_force)?;
         }
     }

@@ -22,7 +22,7 @@ use std::{
 
 /// Connect timeout for a local port.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Timeout for probing a member on a default port.
+/// Timeout for probing whether a member answers at an address.
 const PROBE_TIMEOUT: Span = Span::millis(250);
 /// Timeout for closing a session. A session that is not closed expires.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
@@ -55,7 +55,8 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
     }
 }
 
-/// The members on the default client ports of this machine: a single one, or all that `ios dev` started.
+/// The endpoints on the default client ports of this machine: that of a single member, or those of all members that
+/// `ios dev` started.
 fn local_endpoints() -> Vec<String> {
     let all: Vec<SocketAddr> =
         (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
@@ -70,8 +71,8 @@ fn local_endpoints() -> Vec<String> {
 }
 
 /// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs may listen on
-/// these ports too. They must be left out, because a client uses a one-member cluster only after it has learned the
-/// cluster of every other endpoint.
+/// these ports too. Their addresses must be left out, because a client uses a one-member cluster only after it has
+/// learned which cluster every other endpoint belongs to.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
         |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
@@ -175,8 +176,8 @@ impl Connection {
                 && !std::mem::replace(&mut self.are_ports_checked, true)
                 && let Err(error) = check_ports(&self.endpoints)
             {
-                // The client is replaced to discard the pending operation. Otherwise it would be sent later, when the
-                // interactive client continues.
+                // The driver is replaced to discard the pending operation. Otherwise the operation would be sent later,
+                // when the interactive client continues.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| CommandError::system("create a client", error))?;
                 self.are_ports_checked = false;

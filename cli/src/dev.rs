@@ -31,8 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
 /// The offset from a member's client port to its HTTP port.
 const HTTP_PORT_OFFSET: u16 = crate::config::HTTP_PORT - crate::config::CLIENT_PORT;
-/// The offset from a member's client port to its etcd port, if `--base-port` is given. Otherwise the members use the
-/// first free ports from 2379 on.
+/// The offset from a member's client port to its etcd port, if `--base-port` is not the default. Otherwise the members
+/// use the first free ports from 2379 on.
 const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
 
 #[derive(Args, Clone, Debug)]
@@ -61,11 +61,11 @@ struct DevCluster {
 
 impl DevCluster {
     fn new(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
-        let (settings, members) = match &global.config {
+        let (settings, member_count) = match &global.config {
             Some(path) => ClusterFile::without_members(path)?,
             None => (String::new(), 3),
         };
-        let nodes = dev.nodes.unwrap_or(u8::try_from(members).expect("no file has so many members"));
+        let nodes = dev.nodes.unwrap_or(u8::try_from(member_count).expect("no file has so many members"));
         if u16::from(nodes) > PEER_PORT_OFFSET {
             let why =
                 format!("a local cluster has at most {PEER_PORT_OFFSET} members, not {nodes}; choose fewer with -n");
@@ -110,8 +110,8 @@ impl DevCluster {
         };
     }
 
-    /// Fails if another process uses one of the ports. The error suggests free ports, except with `--data`, because a
-    /// cluster with data cannot change its ports.
+    /// Fails if another process uses one of the ports. The error suggests free ports, but not with `--data`: a cluster
+    /// with data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
@@ -184,7 +184,7 @@ fn run_cluster(
     supervise(members, stop)
 }
 
-/// Writes `ios.toml`. If the file exists, it must describe the same cluster, which is then resumed.
+/// Writes `ios.toml`. If the file exists, it must describe the same cluster as `cluster`, which is then resumed.
 fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {
@@ -199,7 +199,7 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
         ));
     }
     ClusterFile::parse(&path.display().to_string(), &text)?;
-    // The etcd ports are ignored, because they depend on which ports are free.
+    // The comparison with an existing file ignores the etcd ports, because they depend on which ports are free.
     let without_etcd =
         |text: &str| text.lines().filter(|line| !line.starts_with("etcd = ")).collect::<Vec<_>>().join("\n");
     let write =
@@ -302,7 +302,7 @@ impl DevMembers {
             return Err(format!("n{id} did not stop cleanly"));
         }
         // A member that was restarted by hand holds the lock of its directory. The locks taken here keep members from
-        // starting while their data is deleted.
+        // starting while their data is being deleted.
         let mut locks = Vec::new();
         for member in self.started() {
             match Directory::lock_for_removal(&member.data) {
@@ -345,11 +345,11 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
     let config = quoted(&config.display().to_string());
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
-    let (first, endpoints) = (crate::config::ETCD_PORT, etcd_endpoints(cluster));
+    let (first_port, endpoints) = (crate::config::ETCD_PORT, etcd_endpoints(cluster));
     if cluster.has_default_ports()
-        && cluster.etcd_ports[..] != (first..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
+        && cluster.etcd_ports[..] != (first_port..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
     {
-        line(format_args!("ports from {first} on are in use, so etcd clients need other ports:"))?;
+        line(format_args!("ports from {first_port} on are in use, so etcd clients need other ports:"))?;
     }
     line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}"))?;
     line(format_args!("health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'", cluster.base_port))

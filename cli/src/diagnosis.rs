@@ -1,8 +1,8 @@
 //! Diagnoses a cluster's problems from its members' reports, and suggests a next step for each.
 //!
 //! Most problems are [conditions] that a member detects by itself; [`remedies`] has their next steps. The checks in
-//! this file compare members. Only the first match in [`ROOT_CAUSE_CHECKS`] is reported per member, because later ones
-//! are usually its consequences. All matches in [`INDEPENDENT_CHECKS`] are reported.
+//! this file compare members. For each member, only the first problem that [`ROOT_CAUSE_CHECKS`] find is reported,
+//! because later ones usually follow from it. All problems that [`INDEPENDENT_CHECKS`] find are reported.
 
 mod addresses;
 mod advice;
@@ -29,9 +29,9 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of the finding's section in `docs/runbook.md`, which is also the name of its alert.
+    /// The name of the finding. Its section in `docs/runbook.md` and its alert have the same name.
     pub name: &'static str,
-    /// The member's position in the examined list. `None` for a problem of the whole cluster.
+    /// The member's position in the list that [`diagnose`] examined. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
     /// True for a current problem, false for a warning about a future one.
     pub is_current: bool,
@@ -161,7 +161,7 @@ fn problem(description: impl Into<String>, next_step: impl Into<Advice>) -> Opti
 }
 
 impl Subject<'_> {
-    /// The reports of all other members of any cluster, with their positions in `members`.
+    /// The reports of all other members, whichever cluster they belong to, with their positions in `members`.
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
         let answered =
             self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
@@ -194,12 +194,12 @@ impl Subject<'_> {
     /// of a member with that value.
     fn more_common_report<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
         let own_value = property(self.report);
-        let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own_value).count();
+        let own_count = 1 + self.all_others().filter(|(_, other)| property(other) == own_value).count();
         let wins = |(index, other): &(usize, &Report)| {
-            let theirs = property(other);
-            let their_votes = self.all_others().filter(|(_, third)| property(third) == theirs).count();
+            let their_value = property(other);
+            let their_count = self.all_others().filter(|(_, third)| property(third) == their_value).count();
             // In a tie, the value of the member that comes first in the list wins.
-            theirs != own_value && (their_votes > own_votes || their_votes == own_votes && *index < self.position)
+            their_value != own_value && (their_count > own_count || their_count == own_count && *index < self.position)
         };
         self.all_others().find(wins).map(|(_, other)| other)
     }
@@ -253,7 +253,7 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     }
     let mut next = start(member);
     if statuses(all).next().is_none() {
-        // No member answers, so nothing more is known, and a new disk would have no cluster to join.
+        // No member answers, so nothing more is known. A lost disk is not mentioned: a new one has no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
         next.text += " (if it runs, its name may resolve to a loopback address on its machine too: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
@@ -274,8 +274,8 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let other =
         subject.more_common_report(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // This member may be occupying the address of a member of the other cluster. If so, the other cluster's report has
-    // the command that starts the rightful member.
+    // This member may be occupying an address that belongs to a member of the other cluster. If so, the report `other`
+    // has the command that starts the rightful member.
     let expected_launch = other
         .launches
         .get(&subject.status.node)
@@ -367,7 +367,7 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // The median includes the clock of this machine, whose offset is 0.
+    // The skew is measured from the median of all clocks. They include the clock of this machine, whose offset is 0.
     let mut offsets: Vec<i64> =
         subject.members.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
     offsets.push(0);

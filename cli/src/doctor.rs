@@ -61,9 +61,10 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
     let is_redundant = |finding: &Finding| {
         quorum_loss.is_some() && finding.member.is_some_and(|position| has_lost_disk(&members[position]))
     };
-    let others: Vec<Finding> = diagnose(members).into_iter().filter(|finding| !is_redundant(finding)).collect();
+    let member_findings: Vec<Finding> =
+        diagnose(members).into_iter().filter(|finding| !is_redundant(finding)).collect();
     let no_commit = quorum_loss.or_else(|| commit.as_ref().err().map(no_commit_finding));
-    let mut findings: Vec<Finding> = no_commit.into_iter().chain(others).collect();
+    let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).collect();
     findings.sort_by_key(|finding| !finding.is_current);
     findings
 }
@@ -74,12 +75,12 @@ fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span,
         _ if statuses(members).next().is_none() => "none answers".to_owned(),
         _ => "nothing is committed".to_owned(),
     };
-    let problem_count = match findings.len() {
+    let problem_summary = match findings.len() {
         0 => "no problems found".to_owned(),
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
     };
-    format!("{problem_count}; members asked: {}; {cluster_state}", members.len())
+    format!("{problem_summary}; members asked: {}; {cluster_state}", members.len())
 }
 
 fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {

@@ -1,4 +1,4 @@
-//! `ios health`: one line for each member, and one that shows whether the cluster commits writes.
+//! `ios health`: one line for each member, and a last line that shows whether the cluster commits writes.
 
 use crate::{
     diagnosis::diagnose,
@@ -26,15 +26,16 @@ const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// could fail a check just because little time was left.
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 
-/// With `wait`, repeats the health check until it passes or times out, and prints the last result.
+/// Checks the cluster and prints the result. With `wait`, repeats the check until it passes or that time is over, and
+/// prints only the last result.
 pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
     let (health, lines) = loop {
         let left = deadline.map_or(global.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
         let (health, lines) = check_once(&Global { timeout: global.timeout.min(left), ..global.clone() })?;
-        let has_timed_out = deadline.is_none_or(|deadline| clock.now() >= deadline);
-        if has_timed_out || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
+        let is_last_check = deadline.is_none_or(|deadline| clock.now() >= deadline);
+        if is_last_check || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
             break (health, lines);
         }
         pause(WAIT_POLL_INTERVAL);
@@ -47,7 +48,7 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
             lines.iter().filter_map(HealthLine::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
             data(text.as_bytes())
         }
-        Format::Simple => lines.iter().try_for_each(|one| line(one.to_line())),
+        Format::Simple => lines.iter().try_for_each(|health_line| line(health_line.to_line())),
     }?;
     Ok(if health.commit.is_err() {
         Exit::Unreachable
@@ -84,13 +85,14 @@ pub struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    /// Asks all members for their reports and tries a commit, until a commit succeeds or `--timeout` expires.
+    /// Asks all members for their reports and tries a commit. Repeats both until a commit succeeds or `--timeout`
+    /// expires.
     pub fn check(global: &Global) -> Result<Self, CommandError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + global.timeout;
         loop {
             let members = ask_all(global)?;
-            // Waiting for a hung member may have used up the timeout.
+            // Waiting for a hung member may have used up the timeout, so the commit gets a minimum time.
             let left = deadline.since(clock.now());
             let commit = test_commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {

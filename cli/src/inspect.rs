@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 
 /// Files are read in chunks of this many bytes, because disks lose data page by page. This way, a read error in one
-/// page does not affect its neighbours.
+/// page does not affect the neighbouring pages.
 const PAGE_BYTES: usize = 4096;
 
 pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
@@ -64,10 +64,12 @@ struct DataDirectory {
 
 struct FileSummary {
     id: FileId,
+    /// The size of the file.
     bytes: u64,
     /// The number of intact records.
     records: usize,
-    /// The number of corrupt records. A record counts only if its slot in the id table still gives its index.
+    /// The number of corrupt records. A corrupt record is counted only if its slot in the id table still gives
+    /// its index.
     corrupt_records: usize,
     /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,
@@ -78,15 +80,15 @@ impl DataDirectory {
         let mut opened =
             Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
         let disk_error = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
-        let mut directory = UnsealedDisk::new(&mut opened);
-        let listed = directory.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
+        let mut unsealed = UnsealedDisk::new(&mut opened);
+        let listed = unsealed.files().map_err(|error| disk_error(JournalError::ListFailed(error)))?;
         let mut files = Vec::new();
         let (mut identity_damage, mut identity) = (Vec::new(), None);
         for (id, bytes) in listed {
             let image = match id {
                 // Snapshots are not read here, because `Journal::open` checks them.
                 FileId::Snapshot(_) => Vec::new(),
-                _ => read_with_holes(&mut directory, id, bytes),
+                _ => read_with_holes(&mut unsealed, id, bytes),
             };
             if id == FileId::Identity {
                 identity = identity_of(&image);
@@ -97,8 +99,8 @@ impl DataDirectory {
         let identity = identity.ok_or_else(|| disk_error(JournalError::IdentityMissing))?;
         let options = JournalOptions::default();
         let (_, recovered) =
-            Journal::open(identity.node, identity.genesis, options, &mut directory).map_err(disk_error)?;
-        let is_sealed = directory.is_sealed();
+            Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;
+        let is_sealed = unsealed.is_sealed();
         let has_damaged_genesis = opened.has_damaged_genesis(&identity);
         Ok(Self { damaged_slots: identity_damage, is_sealed, has_damaged_genesis, identity, recovered, files })
     }
@@ -152,7 +154,7 @@ impl DataDirectory {
             _ => "empty".to_owned(),
         };
         let snapshot = match (&recovered.snapshot, recovered.base) {
-            (Some(seal), _) => format!("up to index {}, {} bytes, whole", seal.index, seal.length),
+            (Some(snapshot), _) => format!("up to index {}, {} bytes, whole", snapshot.index, snapshot.length),
             (None, Index::ZERO) => "none".to_owned(),
             (None, base) => format!("up to index {base}, damaged"),
         };

@@ -66,7 +66,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         },
         KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
         KvCommand::Delete(Delete { key, prefix, .. }) => match prefix.of(key.as_ref())? {
-            // An unset variable in a script must not wipe the whole store.
+            // An unset variable in a script gives an empty prefix, which must not wipe the whole store.
             Some(b"") => {
                 let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
                 Err(CommandError::new(Exit::Usage, why))
@@ -87,13 +87,13 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
         unreachable!("the caller has matched it")
     };
     let usage = |why| Err(CommandError::new(Exit::Usage, why));
-    let (first, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
+    let (first_key, mut prefix_end) = (key.as_ref().map_or(&b""[..], |key| key.as_bytes()), Vec::new());
     let keys = match (prefix.of(key.as_ref())?, end) {
         (Some(prefix), _) if *count_only => return lists::count(connection, global, prefix, selection.at),
         _ if *count_only => return usage("--count-only requires --prefix; see also: ios count, ios exists KEY"),
         (Some(prefix), _) => Keys::with_prefix(prefix, b"", &mut prefix_end),
-        (None, Some(end)) => Keys::Between(first, end.as_bytes()),
-        (None, None) if *from_key => Keys::From(first),
+        (None, Some(end)) => Keys::Between(first_key, end.as_bytes()),
+        (None, None) if *from_key => Keys::From(first_key),
         (None, None) if selection.limit.is_some() || selection.keys_only => {
             return usage("--limit and --keys-only need a range, such as: ios get --prefix PREFIX");
         }
@@ -229,6 +229,7 @@ enum KeyResult<'a> {
     Exists(Option<Metadata>),
     Count(u64),
     Written,
+    /// Holds whether the key existed before the delete.
     Deleted(bool),
     /// The sum after an increment.
     Number(i64),
@@ -241,21 +242,22 @@ enum KeyResult<'a> {
     NotSwapped(Option<Metadata>),
 }
 
+/// Formats the answer to `command`. Writes nothing: the caller prints the returned text and notice.
 fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<CommandOutput, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
-    let found = key_result(command, &outcome)
+    let result = key_result(command, &outcome)
         .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not match the command"))?;
-    let (exit, notice) = exit_and_notice(command, &found);
-    let text = match (form, &found) {
+    let (exit, notice) = exit_and_notice(command, &result);
+    let text = match (form, &result) {
         (OutputForm::Raw, KeyResult::Value(Some(pair))) => pair.value.to_vec(),
         (OutputForm::Raw, _) => Vec::new(),
-        (OutputForm::Format(Format::Simple), found) => simple_output(found),
-        (OutputForm::Format(Format::Json), found) => {
-            let mut line = serde_json::to_vec(&json(command, found, answer.revision)).expect("plain values");
+        (OutputForm::Format(Format::Simple), result) => simple_output(result),
+        (OutputForm::Format(Format::Json), result) => {
+            let mut line = serde_json::to_vec(&json(command, result, answer.revision)).expect("plain values");
             line.push(b'\n');
             line
         }
-        (OutputForm::Format(Format::Table | Format::Wide), found) => table(command, found),
+        (OutputForm::Format(Format::Table | Format::Wide), result) => table(command, result),
     };
     Ok(CommandOutput { text, notice, exit })
 }
@@ -332,9 +334,9 @@ fn ask_until_results(
 }
 
 /// The exit code for a result, and an optional notice for stderr.
-fn exit_and_notice(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<String>) {
+fn exit_and_notice(command: &KvCommand, result: &KeyResult<'_>) -> (Exit, Option<String>) {
     let is_create = matches!(command, KvCommand::Cas { absent: true, .. });
-    match found {
+    match result {
         KeyResult::Value(None) => (Exit::False, Some("key not found".to_owned())),
         KeyResult::Exists(None) => (Exit::False, None),
         KeyResult::NotSwapped(None) => (Exit::False, Some("not written: the key does not exist".to_owned())),
@@ -346,16 +348,16 @@ fn exit_and_notice(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<
     }
 }
 
-fn simple_output(found: &KeyResult<'_>) -> Vec<u8> {
-    match found {
+fn simple_output(result: &KeyResult<'_>) -> Vec<u8> {
+    match result {
         KeyResult::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
         KeyResult::CreatedKey(key) => [key, &b"\n"[..]].concat(),
         other => format!("{}\n", result_text(other)).into_bytes(),
     }
 }
 
-fn result_text(found: &KeyResult<'_>) -> String {
-    match found {
+fn result_text(result: &KeyResult<'_>) -> String {
+    match result {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
         KeyResult::CreatedKey(key) => text(key),
@@ -387,7 +389,7 @@ fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     (name, key.map(|key| key.as_bytes()))
 }
 
-fn json(command: &KvCommand, found: &KeyResult<'_>, revision: Revision) -> Value {
+fn json(command: &KvCommand, result: &KeyResult<'_>, revision: Revision) -> Value {
     let mut object = Map::new();
     let (name, key) = name_and_key(command);
     object.insert("operation".to_owned(), name.into());
@@ -397,7 +399,7 @@ fn json(command: &KvCommand, found: &KeyResult<'_>, revision: Revision) -> Value
     object.insert("revision".to_owned(), revision.0.into());
     let mut insert = |name: &str, value: Value| _ = object.insert(name.to_owned(), value);
     let modified = |metadata: &Option<Metadata>| metadata.map(|metadata| metadata.modified.0).into();
-    match found {
+    match result {
         KeyResult::Value(pair) => {
             insert("found", pair.is_some().into());
             if let Some(pair) = pair {
@@ -446,9 +448,9 @@ fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
     vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
-fn table(command: &KvCommand, found: &KeyResult<'_>) -> Vec<u8> {
+fn table(command: &KvCommand, result: &KeyResult<'_>) -> Vec<u8> {
     let key = || name_and_key(command).1.map_or_else(String::new, text);
-    let lines = match found {
+    let lines = match result {
         KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), text(found.value), found.metadata)]),
         KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),

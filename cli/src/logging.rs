@@ -15,11 +15,11 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
     })?;
     let max_level = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
     // The process must keep running even if its log cannot be written.
-    let log = tracing_subscriber::fmt().with_max_level(max_level).with_writer(|| Log).log_internal_errors(false);
+    let builder = tracing_subscriber::fmt().with_max_level(max_level).with_writer(|| Log).log_internal_errors(false);
     if io::stderr().is_terminal() {
-        log.finish().with(targets).init()
+        builder.finish().with(targets).init()
     } else {
-        log.json().finish().with(targets).init()
+        builder.json().finish().with(targets).init()
     }
     Ok(())
 }

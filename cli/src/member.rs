@@ -93,7 +93,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
     };
     let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let changed =
+    let outcome =
         operator(global)?.change_if(&requested, force, |roster, change| match check_change(roster, change) {
             // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
             Err(why) if skips_checks || !requested.replace.is_empty() => {
@@ -103,15 +103,15 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
             checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
         })?;
     if global.output == Some(Format::Json) {
-        let Roster { in_force, .. } = &changed.after;
-        let members = rows(&changed.after, &BTreeMap::new()).map(|row| row.json());
+        let Roster { in_force, .. } = &outcome.after;
+        let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());
         let members: Vec<_> = members.collect();
         line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
         return Ok(Exit::Ok);
     }
-    describe(&requested, &changed).into_iter().try_for_each(line)?;
-    print_epoch(&changed.after.in_force)?;
-    for id in requested.moves.keys().filter(|_| changed.before.in_force != changed.after.in_force) {
+    describe(&requested, &outcome).into_iter().try_for_each(line)?;
+    print_epoch(&outcome.after.in_force)?;
+    for id in requested.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
         notice(format_args!("if {id} does not listen there yet, change its own configuration file, and restart it"));
     }
     Ok(Exit::Ok)
@@ -153,8 +153,8 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
 }
 
 /// The first digits of a disk's nonce, which are enough to tell the disks of a cluster apart.
-pub fn short_nonce(disk: DiskNonce) -> String {
-    disk.to_string()[..8].to_owned()
+pub fn short_nonce(nonce: DiskNonce) -> String {
+    nonce.to_string()[..8].to_owned()
 }
 
 // ---- The list.
@@ -171,8 +171,8 @@ struct Row<'a> {
 fn list(global: &Global) -> Result<Exit, CommandError> {
     let roster = operator(global)?.roster()?;
     let members = ask_all(global)?;
-    let voting = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
-    let commit_indexes = voting.map(|status| (status.node, status.commit_index)).collect();
+    let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
+    let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
     let rows = rows(&roster, &commit_indexes);
     if global.output == Some(Format::Json) {
         line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;

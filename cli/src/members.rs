@@ -37,7 +37,7 @@ pub struct PolledMember {
     pub clock_offset_ns: i64,
     /// Whether a process accepted the connection, even if it did not answer as a member.
     pub is_connected: bool,
-    /// How the member was started, if known from its own report or another member's.
+    /// How the member was started, if its own report or that of another member says so.
     pub start: Option<StartInfo>,
 }
 
@@ -53,8 +53,8 @@ pub struct StartInfo {
 
 impl StartInfo {
     fn of(launch: &Launch, endpoint: &str) -> Self {
-        // Comparing host names is not enough, because two machines can share one. So the member's IP address is bound
-        // as a test: only a local address can be bound.
+        // Comparing host names is not enough, because two machines can have the same name. So this also tries to bind
+        // a socket to the member's IP address, which succeeds only for a local address.
         let has_local_address =
             names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_local = has_local_address && launch.machine == machine();
@@ -78,8 +78,8 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let endpoints = endpoints(global)?;
     let timeout = global.timeout.min(REPORT_TIMEOUT);
     let mut members = ask_each(endpoints, timeout);
-    let others = unasked_addresses(&members);
-    members.extend(ask_each(others, timeout));
+    let more_endpoints = unasked_addresses(&members);
+    members.extend(ask_each(more_endpoints, timeout));
     let known: Vec<(NodeId, String)> = addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
         member.node = known.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
@@ -118,8 +118,8 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Further addresses to try for the members that have not answered. The reports of the other members have two sources:
-/// their configurations, and the address that each member announces when it connects to a peer.
+/// Further addresses to try for the members that have not answered. They come from the reports of the other members,
+/// which know addresses from two sources: their configurations, and what each member announces on connecting to a peer.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
@@ -203,8 +203,8 @@ pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&Polled
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
 
-/// The leader. If the members belong to different clusters, the cluster with the most members counts; in a tie, that
-/// of the first member.
+/// The leader. If the members belong to different clusters, this is the leader of the cluster with the most members.
+/// In a tie, the cluster that appears first in `members` wins.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();

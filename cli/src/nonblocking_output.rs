@@ -14,8 +14,8 @@ use std::{
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// How long the process waits for its last lines to be written before it exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before retrying a write that would block. This occurs only if another process has set `O_NONBLOCK` on
-/// the descriptor.
+/// The delay before retrying a write that has failed with `WouldBlock`. That error occurs only if another process has
+/// set `O_NONBLOCK` on the descriptor.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Stream> = OnceLock::new();
@@ -43,12 +43,12 @@ impl Buffer {
 
 /// Makes standard output and standard error non-blocking from now on.
 pub fn start() -> io::Result<()> {
-    let start = |stream: &'static OnceLock<Stream>, name: &str, write: fn(&[u8])| {
+    let spawn_writer = |stream: &'static OnceLock<Stream>, name: &str, write: fn(&[u8])| {
         let stream = stream.get_or_init(Stream::default);
-        thread::Builder::new().name(name.to_owned()).spawn(move || stream.write_all(write)).map(drop)
+        thread::Builder::new().name(name.to_owned()).spawn(move || stream.run_writer(write)).map(drop)
     };
-    start(&STDOUT, "stdout", |bytes| write_to(io::stdout().lock(), bytes))?;
-    start(&STDERR, "stderr", |bytes| write_to(io::stderr().lock(), bytes))
+    spawn_writer(&STDOUT, "stdout", |bytes| write_to(io::stdout().lock(), bytes))?;
+    spawn_writer(&STDERR, "stderr", |bytes| write_to(io::stderr().lock(), bytes))
 }
 
 /// Standard output, if [`start`] was called.
@@ -85,7 +85,7 @@ impl Stream {
     }
 
     /// Loops for ever, and writes out the buffer whenever it has lines.
-    fn write_all(&self, write: impl Fn(&[u8])) {
+    fn run_writer(&self, write: impl Fn(&[u8])) {
         let mut state = self.lock();
         loop {
             state = self.changed.wait_while(state, |state| state.is_idle()).unwrap_or_else(PoisonError::into_inner);

@@ -48,22 +48,22 @@ pub struct Global {
 }
 
 impl Global {
-    /// The environment variables that select the cluster, to be set for a user's command. An `ios` call inside that
-    /// command must use the same cluster as this process, even if an option has overridden the inherited variables.
-    /// Returns nothing if neither variable is set. An empty variable counts as unset.
+    /// `IOS_CONFIG` and `IOS_ENDPOINTS`, which select the cluster, as they must be set for a user's command. An `ios`
+    /// call inside that command must use the same cluster as this process, even if an option has overridden the
+    /// inherited variables. Returns nothing if this process has inherited neither. An empty variable counts as unset.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
-        let defined = variables();
-        if all.iter().any(|(name, _)| defined.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
+        let inherited = variables();
+        if all.iter().any(|(name, _)| inherited.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
     }
 }
 
 /// Names of all non-empty environment variables that begin with [`ENV_PREFIX`].
 pub fn variables() -> Vec<String> {
-    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
-    set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
+    let non_empty = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    non_empty.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(ENV_PREFIX)).collect()
 }
 
 /// Treats an empty environment variable as unset: a script that forwards an unset variable often makes it empty.
@@ -135,7 +135,7 @@ pub fn address(text: &str) -> Result<String, String> {
     check_address(text).map(|()| text.to_owned())
 }
 
-/// Parses a member's id, or its name as all commands print it: `3` or `n3`.
+/// Parses a member's id, such as `3`, or its name as all commands print it, such as `n3`.
 pub fn node(text: &str) -> Result<NodeId, String> {
     match text.strip_prefix('n').unwrap_or(text).parse() {
         Ok(id) if id < NodeId::LIMIT => Ok(NodeId(id)),

@@ -34,8 +34,8 @@ pub fn is_unprintable(character: char) -> bool {
 }
 
 /// Escapes unprintable characters and invalid UTF-8, in the syntax of a shell's `$'...'`. The characters in `kept` stay
-/// as they are. Some unprintable characters can appear unescaped in JSON output; these get a `\u` escape, so that the
-/// JSON stays valid.
+/// as they are. JSON output can contain unprintable characters from U+007F upwards. These get a `\u` escape, so that
+/// the JSON stays valid.
 fn escaped(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -70,10 +70,10 @@ impl QuorumReport {
         let heading = ["PHASE", "QUORUMS", "MEMBERS", "SURVIVES AT WORST", "SURVIVES AT BEST"];
         let rows = self.phases.each_ref().map(|phase| {
             let (smallest, largest) = phase.sizes;
-            let members = if smallest == largest { smallest.to_string() } else { format!("{smallest} to {largest}") };
+            let size = if smallest == largest { smallest.to_string() } else { format!("{smallest} to {largest}") };
             let [quorums, worst, best] =
                 [phase.quorums, phase.tolerated_failures.0, phase.tolerated_failures.1].map(|n| n.to_string());
-            vec![phase.name.to_owned(), quorums, members, worst, best]
+            vec![phase.name.to_owned(), quorums, size, worst, best]
         });
         let load: Vec<Vec<String>> =
             self.load.iter().map(|(node, load)| vec![node.to_string(), percent(*load)]).collect();

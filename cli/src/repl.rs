@@ -35,8 +35,8 @@ const LINE_BYTES_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
-/// Runs until the input ends. With piped input, the exit code is the most severe one of any line. On a terminal, the
-/// exit code does not depend on the answers.
+/// Runs until the input ends. With piped input, the exit code is the most severe of all lines' codes. On a terminal,
+/// the exit code does not depend on the answers.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
     let mut interpreter = Interpreter { global, connection, interrupts };
@@ -66,9 +66,9 @@ impl Interpreter<'_> {
     fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
         // A leading `ios` is ignored, so that people can paste the commands that Ios suggests.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
-        let (first, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
+        let (first_word, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
         let parsed = text::parse_line(input_line);
-        let non_request = match (first.to_lowercase().as_str(), rest.trim()) {
+        let non_request = match (first_word.to_lowercase().as_str(), rest.trim()) {
             ("", _) => return Ok(LineOutcome::Done),
             ("exit" | "quit", "") => return Ok(LineOutcome::End),
             ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help())),
@@ -121,11 +121,11 @@ impl Interpreter<'_> {
                 request = page.next;
                 continue;
             }
-            let (answer, outcome) = match text::format_reply(&request, &answer.reply) {
-                Ok(answer) => (answer, LineOutcome::Done),
-                Err(answer) => (answer, LineOutcome::Failed(Exit::Error)),
+            let (formatted, outcome) = match text::format_reply(&request, &answer.reply) {
+                Ok(formatted) => (formatted, LineOutcome::Done),
+                Err(formatted) => (formatted, LineOutcome::Failed(Exit::Error)),
             };
-            text.extend_from_slice(&answer);
+            text.extend_from_slice(&formatted);
             return Ok(outcome);
         }
     }

@@ -46,8 +46,8 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     Ok(Exit::Ok)
 }
 
-/// Calls `write` to change a data directory, for example to format it. If root does this on behalf of another user, a
-/// notice says who owns the files.
+/// Calls `write` to change a data directory, for example to format it. If root does this in another user's directory,
+/// that user gets the files, and a notice says so.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
@@ -76,13 +76,13 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     new_disk::check_options(serve, &file, &command)?;
     let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
     Directory::check_owner(&data).map_err(directory_error)?;
-    let join = match (&serve.join, file.replace) {
+    let join_endpoint = match (&serve.join, file.replace) {
         (None, Replace::Auto) => new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command)?,
         (given, _) => given.clone(),
     };
-    let is_new = (serve.init || join.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
+    let is_new = (serve.init || join_endpoint.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
     if is_new {
-        let formatted = match &join {
+        let formatted = match &join_endpoint {
             Some(endpoint) => {
                 let roster = member::roster_to_join(endpoint, id, global.timeout)?;
                 file.add_members(id, &roster);
@@ -94,14 +94,14 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         if serve.init && global.config.is_none() {
             warn_about_new_cluster(&file, id, &data);
         }
-    } else if let Some(endpoint) = join.filter(|_| Directory::is_joining(&data)) {
+    } else if let Some(endpoint) = join_endpoint.filter(|_| Directory::is_joining(&data)) {
         // The roster is fetched again, because this disk's log may not contain the members' current addresses yet.
         match member::roster_at(&endpoint, global.timeout) {
             Ok(roster) => file.add_members(id, &roster),
             Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
         }
     }
-    warn_if_readable(&data);
+    warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     let server = Server::start(config_of(&file, id, data.clone()), empty_store(&file));
     let server = server.map_err(|error| start_error(error, &file, &command))?;
@@ -114,7 +114,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     exit_code_of(end, &file, &command)
 }
 
-/// The exit code of a member that has ended, or its error with a suggested command.
+/// The exit code of a member that has ended. If it has failed, returns the error, with a suggested command.
 fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
@@ -135,7 +135,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
 }
 
 /// Warns if all users can read the data directory. `ios init` creates it with stricter permissions.
-fn warn_if_readable(data: &Path) {
+fn warn_if_readable_by_all(data: &Path) {
     if Directory::is_open_to_all(data) {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let path = quoted(&path.display().to_string());
@@ -241,8 +241,8 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     }
 }
 
-/// The member that `--id` selects. If the file lists several members, there is no default, because every machine would
-/// then run as the same member.
+/// The member that `--id` selects. If the file lists several members, there is no default, because with a default every
+/// machine would run as the same member.
 pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, CommandError> {
     let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
     let id = match (arguments.id, &file.members[..]) {
@@ -292,8 +292,8 @@ fn exit_on_panic() {
 
 /// Shuts the member down gracefully, and forces an exit after [`SHUTDOWN_TIMEOUT`]. If the member has not started yet,
 /// exits immediately.
-fn stop(server: &OnceLock<Stopper>) {
-    let Some(stopper) = server.get() else {
+fn stop(stopper: &OnceLock<Stopper>) {
+    let Some(stopper) = stopper.get() else {
         tracing::info!("stopped before the member had started");
         nonblocking_output::exit(Exit::Ok as i32);
     };
@@ -311,7 +311,7 @@ fn stop(server: &OnceLock<Stopper>) {
 
 /// The first stop signal triggers a graceful shutdown, the second an immediate exit. Reload signals are ignored,
 /// because tools such as logrotate send them to all members at once.
-fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
+fn stop_on_signals(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     let mut is_stopping = false;
     signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {
         if signals::RELOAD.contains(&signal) {
@@ -320,16 +320,16 @@ fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
             nonblocking_output::exit(128 + signal);
         } else {
             tracing::info!(signal, "stopping");
-            stop(&server);
+            stop(&stopper);
         }
     })
 }
 
-fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
+fn stop_at_end_of_input(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     spawn_thread("input", move || {
         let mut ignored = [0; 256];
         while !matches!(io::stdin().read(&mut ignored), Ok(0) | Err(_)) {}
-        stop(&server);
+        stop(&stopper);
     })
 }
 

@@ -1,6 +1,6 @@
 //! The shell commands that start and stop a member.
 //!
-//! `ios dev` prints them. Each member also sends its own commands to the other members, so that `ios doctor` can print
+//! `ios dev` prints them. Each member also sends the commands for itself to its peers, so that `ios doctor` can print
 //! how to restart a member that is down.
 
 use crate::{
@@ -86,7 +86,7 @@ impl ServeCommand<'_> {
 
 /// Finds the systemd service that runs this member. `cgroups` is the text of `/proc/self/cgroup`. Returns the
 /// `systemctl` command and the unit's name. A terminal or a CI runner can be a service too. So a service counts only if
-/// this member is its main process, or if its name contains the word `ios`.
+/// this member is the service's main process, or if the unit's name contains the word `ios`.
 fn service(cgroups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
     let (parent_path, unit) =
         cgroups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
@@ -103,13 +103,13 @@ mod tests {
     fn a_command_can_be_pasted_into_a_shell() {
         let data = Path::new("/data/it's n0");
         let (config, listen) = (Some(Path::new("ios.toml")), Listen::default());
-        let start = ServeCommand { id: NodeId(3), config, data, listen: &listen, log: Some("debug") };
-        let command = start.text().unwrap();
+        let serve = ServeCommand { id: NodeId(3), config, data, listen: &listen, log: Some("debug") };
+        let command = serve.text().unwrap();
         let here = env::current_dir().unwrap();
         let config = quoted(here.join("ios.toml").to_str().unwrap());
         let expected = format!(r" serve --id 3 --config {config} --data '/data/it'\''s n0' --log debug");
         assert!(command.ends_with(&expected), "{command}");
-        assert_eq!(ServeCommand { data: Path::new("two\nlines"), ..start }.text(), None);
+        assert_eq!(ServeCommand { data: Path::new("two\nlines"), ..serve }.text(), None);
     }
 
     #[test]

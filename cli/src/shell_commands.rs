@@ -32,13 +32,13 @@ pub fn absolute_text(path: &Path) -> Option<String> {
 /// `ios` if a shell finds this program under that name, otherwise its path.
 pub fn program() -> String {
     let Ok(own_path) = env::current_exe() else { return "ios".to_owned() };
-    let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).map(|folder| folder.join("ios")).find(|program| program.is_file());
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let found = env::split_paths(&search_path).map(|folder| folder.join("ios")).find(|program| program.is_file());
     let is_on_path = found.and_then(|found| found.canonicalize().ok()).is_some_and(|found| found == own_path);
     if is_on_path { "ios".to_owned() } else { own_path.display().to_string() }
 }
 
-/// Whether the command that starts a member goes through systemd.
+/// Whether `start`, the command that starts a member, goes through systemd.
 pub fn is_service(start: &str) -> bool {
     start.starts_with("systemctl ")
 }

@@ -1,6 +1,6 @@
 //! Signal handling for all commands that run for a long time.
 //!
-//! A signal that was ignored when the program started stays ignored, here and in its children: `nohup` and the `&` of a
+//! A signal that was ignored when the program started stays ignored, also in child processes: `nohup` and the `&` of a
 //! script rely on that. So every handler is installed through this module.
 
 use crate::{exit::CommandError, output::notice};
@@ -47,8 +47,8 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
     thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(to_error)
 }
 
-/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Without one,
-/// SIGHUP means a service reload, and a reload must not end the wait for a lock.
+/// Whether a signal is meant to stop this program. SIGHUP counts only if the process started with a terminal. Without
+/// one, SIGHUP asks a service to reload, and a reload must not end a command that waits for a lock.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -88,10 +88,10 @@ pub fn survive_file_size_limit() -> Result<(), CommandError> {
 
 /// A flag that becomes true at the first stop signal, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
 pub fn stop_flag() -> Result<Arc<AtomicBool>, CommandError> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let stopped = stop.clone();
+    let flag = Arc::new(AtomicBool::new(false));
+    let handler_flag = flag.clone();
     handle(&[STOP, RELOAD].concat(), move |signal| {
-        stopped.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
+        handler_flag.fetch_or(!matches!(signal, SIGUSR1 | SIGUSR2), Ordering::Release);
     })?;
-    Ok(stop)
+    Ok(flag)
 }

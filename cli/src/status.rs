@@ -59,6 +59,7 @@ struct StatusReport<'a> {
 }
 
 impl StatusReport<'_> {
+    /// The first finding about the member at `position` in `members`.
     fn problem(&self, position: usize) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.member == Some(position))
     }
@@ -67,11 +68,11 @@ impl StatusReport<'_> {
         (0..self.members.len()).filter_map(|position| self.problem(position))
     }
 
-    /// A table of the first `width` columns, then the problems.
-    fn table(&self, width: usize) -> String {
+    /// A table of the first `column_count` columns, then the problems.
+    fn table(&self, column_count: usize) -> String {
         let mut rows = self.rows();
-        rows.iter_mut().for_each(|row| row.truncate(width));
-        let mut text = columns(&HEADING[..width], &rows);
+        rows.iter_mut().for_each(|row| row.truncate(column_count));
+        let mut text = columns(&HEADING[..column_count], &rows);
         self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
         text
     }
@@ -121,7 +122,7 @@ impl StatusReport<'_> {
     }
 
     fn to_json(&self) -> Value {
-        let member = |(position, member): (usize, &PolledMember)| {
+        let member_to_json = |(position, member): (usize, &PolledMember)| {
             let mut value = match &member.answer {
                 Ok(report) => self.report_to_json(report),
                 Err(error) => json!({ "error": error }),
@@ -133,7 +134,7 @@ impl StatusReport<'_> {
             value["commands"] = problem.map(|finding| finding.commands.as_slice()).unwrap_or_default().into();
             value
         };
-        Value::from_iter(self.members.iter().enumerate().map(member))
+        Value::from_iter(self.members.iter().enumerate().map(member_to_json))
     }
 
     fn report_to_json(&self, Report { status, host, .. }: &Report) -> Value {

@@ -56,7 +56,8 @@ fn remove(path: &Path) {
     }
 }
 
-/// Ignores reload signals, for commands that run as a service. Call this before the first [`TemporaryPath`].
+/// For commands that run as a service: from now on, reload signals are ignored, and only stop signals remove the paths
+/// and end the process. Call this before creating the first [`TemporaryPath`].
 pub fn survive_reloads() -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Addresses {
     /// The address for other members.
     pub peer: Option<String>,
+    /// The address for clients of the native protocol.
     pub client: Option<String>,
     /// The address for etcd clients.
     pub etcd: Option<String>,

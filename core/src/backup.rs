@@ -2,7 +2,7 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
-//! entry with the leader's time of day. From that time, [`first_number`] derives the number at which new revisions,
+//! entry with the leader's time of day. [`first_number`] turns that time into the number at which new revisions,
 //! lease ids and session ids begin.
 //!
 //! # Why it is safe
@@ -16,7 +16,7 @@
 //!   serves reads or watches until it has executed one. So no client sees a revision or id of the old cluster as
 //!   current.
 //! - *No number is issued twice.* Two restores share no state, but time passes between them. Each restored cluster
-//!   starts numbering at the time in microseconds since 1970, and on average issues fewer than one number per
+//!   takes the time, in microseconds since 1970, as its first number, and on average issues fewer than one number per
 //!   microsecond. This relies on the clock of the first leader.
 //! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
@@ -37,7 +37,7 @@ use crate::{
 pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_number, first_number};
 
 /// Formats a data directory with the state of a backup. Yields the disk operations in order; each must be durable
-/// before the next. The last one creates the identity.
+/// before the next. The last one writes the disk's [`Identity`].
 #[derive(Clone, Debug)]
 pub struct Restoration<S> {
     machine: Machine<S>,
@@ -48,7 +48,9 @@ pub struct Restoration<S> {
 }
 
 impl<S: Service> Restoration<S> {
-    /// `state` is the state in the backup. All members must pass the same `leases`. `random` must be a random number.
+    /// `state` is the state in the backup. All members must pass the same `leases`. `random` must be a random number:
+    /// it distinguishes this disk from the others that are restored from the same backup.
+    ///
     /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(
         node: NodeId,
@@ -62,12 +64,12 @@ impl<S: Service> Restoration<S> {
         if machine.applied().0.max(highest_number) >= SNAPSHOT_COUNTER_MAX / 2 {
             return None;
         }
-        let origin = hash_words([machine.applied().0, machine.state_hash()]);
+        let backup_hash = hash_words([machine.applied().0, machine.state_hash()]);
         let history = ConfigurationHistory::new(configuration.clone());
         let snapshotter = Snapshotter::begin(&mut machine, &history);
         let position = (snapshotter.index(), snapshotter.state_hash());
         let (formatter, first_action) =
-            RestoreFormatter::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
+            RestoreFormatter::begin(node, (backup_hash, random), configuration, position, SNAPSHOT_BLOCK_MAX);
         Some(Self { machine, snapshotter, first_action: Some(first_action), formatter: Some(formatter) })
     }
 

@@ -43,12 +43,12 @@ struct Content {
     bytes: Bytes,
 }
 
-/// A log time issued by a leader. [`crate::service::session::StampFilter`] decides whether it advances the replicated
-/// log time.
+/// A log time issued by a leader. [`crate::service::session::StampFilter`] decides whether this stamp advances the
+/// replicated log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     pub time: Time,
-    /// The view of the leader that issued it.
+    /// The view of the leader that issued the stamp.
     pub view: View,
     /// The commit index of that leader when it began to issue log time.
     pub base_index: Index,
@@ -64,15 +64,15 @@ impl Stamp {
 /// One command of a client batch. The payload is owned before encoding, and borrowed from the batch after decoding.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command<P = Bytes> {
-    /// Opens a session. Its id is the position of this command in the log.
+    /// Opens a session. The session's id is the index of the batch and the position of this command in it.
     Register,
     /// A request to the service, executed at most once per (session, sequence).
     Request {
         session: SessionId,
         /// The number of the request within the session.
         sequence: Sequence,
-        /// The client has received all replies up to this sequence number, or does not need them, so the cluster may
-        /// drop them.
+        /// The cluster may drop all replies up to this sequence number: the client has received them, or does not need
+        /// them.
         acked: Sequence,
         /// The request, as the service encodes it.
         payload: P,
@@ -95,10 +95,12 @@ impl fmt::Display for BatchError {
 
 impl core::error::Error for BatchError {}
 
+// The first byte of a batch.
 const NOOP: u8 = 0;
 const CLIENT: u8 = 2;
 const CHANGE: u8 = 3;
 const START: u8 = 4;
+// The first byte of a command, or of a caller record.
 const REGISTER: u8 = 0;
 const REQUEST: u8 = 1;
 const KEEP_ALIVE: u8 = 2;
@@ -120,7 +122,8 @@ const CALLER_OVERHEAD: usize = 2;
 pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 
 impl Command {
-    /// Encoded size in bytes, including the caller record that is needed if the previous command has another caller.
+    /// Encoded size in bytes, plus the size of a caller record unless `caller` is anonymous. A batch has that record
+    /// only if the previous command has a different caller.
     #[inline]
     pub fn size_with_caller(&self, caller: CallerRef<'_>) -> usize {
         self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }
@@ -155,7 +158,7 @@ impl<P> Command<P> {
 }
 
 impl Batch {
-    /// The empty batch. It fills an index at which no other batch can have been chosen.
+    /// The no-op. It fills an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
         Self::from_checked(Bytes::from_static(&[NOOP]))
     }
@@ -332,7 +335,7 @@ pub struct BatchBuilder {
     /// The encoded batch so far. Its header is filled in by `finish`.
     bytes: Vec<u8>,
     count: u32,
-    /// The position in `bytes` of the most recently written caller.
+    /// The range of `bytes` that holds the most recently written caller.
     last_caller_range: Range<usize>,
 }
 
@@ -369,7 +372,7 @@ impl BatchBuilder {
         self.push_with_caller(CallerRef::default(), command);
     }
 
-    /// Adds a command at the next position.
+    /// Appends a command of `caller`.
     #[inline]
     pub fn push_with_caller(&mut self, caller: CallerRef<'_>, command: &Command) {
         let caller = caller.bytes();
@@ -456,7 +459,7 @@ fn read_change(bytes: &[u8]) -> Option<Change> {
 struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,
-    /// The caller of the last command.
+    /// The caller of the command that was read last.
     caller: CallerRef<'a>,
 }
 
@@ -585,8 +588,8 @@ mod tests {
 
     #[test]
     fn truncated_or_extended_batch_is_rejected() {
-        let [settings, members] = changes().map(|change| Batch::change(&change));
-        for whole in [batch(), settings, members, Batch::noop()] {
+        let [settings_change, members_change] = changes().map(|change| Batch::change(&change));
+        for whole in [batch(), settings_change, members_change, Batch::noop()] {
             let bytes = whole.bytes();
             for end in 0..bytes.len() {
                 assert_eq!(Batch::decode(bytes.slice(..end)), Err(BatchError), "prefix of {end}");

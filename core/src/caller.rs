@@ -1,7 +1,7 @@
 //! The caller of a request: user, network address and program.
 //!
-//! The member that holds the connection fills in the user and the address, so a client cannot forge them. The client
-//! reports the program name itself, and nothing verifies it. A [`Caller`] is created once per connection, and shared by
+//! The member that holds the connection fills in the user and the address, so a client cannot forge them. The program
+//! name comes from the client, and nothing verifies it. A [`Caller`] is created once per connection, and shared by
 //! its requests. It has the same encoding in memory as in a [batch](crate::batch), so applying a write can borrow a
 //! [`CallerRef`] from the batch's bytes. The encoding is:
 //!
@@ -94,7 +94,7 @@ impl<'a> CallerRef<'a> {
         non_empty_str(self.parts()[1])
     }
 
-    /// The address from which the client has connected to its member.
+    /// The client's address, as seen by the member that holds the connection.
     pub fn address(self) -> Option<SocketAddr> {
         let (ip, port) = self.parts()[0].split_last_chunk()?;
         let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or(<[u8; 16]>::try_from(ip).map(IpAddr::from));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_read_back() {
+    fn address_user_and_program_can_be_read_back() {
         let ada = at("10.0.0.7:4100").with_program("ios").with_user("ada").unwrap();
         assert_eq!(ada.to_string(), "ada@10.0.0.7:4100 (ios)");
         assert_eq!(at("[::ffff:10.0.0.7]:1"), at("10.0.0.7:1"));

@@ -37,15 +37,15 @@ pub struct ConfigurationDraft {
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
     pub session_ttl: Span,
-    /// The store compacts its oldest changes when its history exceeds this many bytes. Old revisions can be read and
+    /// The store compacts its oldest revisions when its history exceeds this many bytes. Old revisions can be read and
     /// watched until they are compacted.
     pub history_bytes: u64,
-    /// The name of the replicated service. Members with different services would diverge. `ios` always runs the store.
+    /// The name of the replicated service. Members would diverge if their services differed. `ios` runs the store.
     pub application: String,
 }
 
-/// A leader lease. A member that acknowledges a heartbeat makes no promise to another leader for `duration`, by its
-/// own clock. All members must use the same values, so this is not a local setting.
+/// A leader lease. A member that acknowledges a heartbeat makes no promise to another leader for `duration`, by the
+/// member's own clock. All members must use the same values, so this is not a local setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lease {
     /// How long the lease lasts, measured by the clock of the member that grants it.
@@ -113,7 +113,7 @@ pub struct Configuration {
     system: QuorumSystem,
 }
 
-/// The reason why a configuration is invalid.
+/// The reason why a configuration, or a [`Change`] of it, is invalid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConfigurationError {
     /// A member is listed twice.
@@ -241,22 +241,22 @@ impl Configuration {
             return Err(ConfigurationError::Level(*level));
         }
         let changed = self.with_draft(draft.clone(), disks)?;
-        let is_unchanged = addresses.is_empty() && changed.members() == self.members();
-        let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
-        if is_unchanged || is_complete && addresses.iter().all(Addresses::are_valid) {
+        let keeps_addresses = addresses.is_empty() && changed.members() == self.members();
+        let has_one_per_member = addresses.len() == draft.members.len() && addresses.len() == disks.len();
+        if keeps_addresses || has_one_per_member && addresses.iter().all(Addresses::are_valid) {
             Ok(changed)
         } else {
             Err(ConfigurationError::Addresses)
         }
     }
 
-    /// The configuration that results from one or more changes to this one. If `disks` is empty, the voting disks stay
-    /// the same.
+    /// Builds the configuration of `draft`, and checks that it may follow this one, after one or more changes. If
+    /// `disks` is empty, the voting disks stay the same.
     pub fn with_draft(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
         let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
-        let is_unchanged = disks.is_empty() && changed.members() == self.members();
-        if !is_unchanged && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
+        let keeps_disks = disks.is_empty() && changed.members() == self.members();
+        if !keeps_disks && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
             Err(ConfigurationError::Disks)
         } else if changed.draft.application != self.draft.application {
             Err(ConfigurationError::OtherApplication)
@@ -281,7 +281,7 @@ impl Configuration {
         &self.system
     }
 
-    /// The window W.
+    /// The window W: how many indexes may be in progress.
     pub fn window(&self) -> u64 {
         self.draft.window
     }
@@ -311,7 +311,7 @@ impl Configuration {
         self.draft.history_bytes
     }
 
-    /// A hash of the configuration. Members with different hashes refuse each other's links.
+    /// A hash of the configuration. Members refuse each other's links if their genesis hashes differ.
     pub fn genesis_hash(&self) -> u64 {
         xxh3_64(&self.encode())
     }
@@ -338,7 +338,7 @@ impl Configuration {
     }
 }
 
-/// The content of a batch that begins a new epoch: the epoch's complete configuration.
+/// The content of a batch that announces a new epoch: that epoch's complete configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The number of the new configuration: the current epoch plus one.
@@ -364,9 +364,9 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    fn assert_invalid(change: impl FnOnce(&mut ConfigurationDraft), message: &str) {
+    fn assert_invalid(edit: impl FnOnce(&mut ConfigurationDraft), message: &str) {
         let mut draft = ConfigurationDraft { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
-        change(&mut draft);
+        edit(&mut draft);
         let error = Configuration::new(draft).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
     }
@@ -409,14 +409,14 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_id_depends_on_every_disk() {
+    fn the_cluster_id_depends_on_every_disk_and_the_genesis_hash_on_the_application() {
         let draft = ConfigurationDraft { members: vec![NodeId(1), NodeId(0)], ..Default::default() };
         let configuration = Configuration::new(draft).unwrap();
         assert_eq!(configuration.members(), [NodeId(0), NodeId(1)]);
         let one = configuration.cluster_id(&[DiskNonce(1), DiskNonce(2)]);
         let other = configuration.cluster_id(&[DiskNonce(1), DiskNonce(3)]);
         assert_ne!(one, other);
-        let other = ConfigurationDraft { application: "counter".to_string(), ..configuration.draft().clone() };
-        assert_ne!(Configuration::new(other).unwrap().genesis_hash(), configuration.genesis_hash());
+        let renamed = ConfigurationDraft { application: "counter".to_string(), ..configuration.draft().clone() };
+        assert_ne!(Configuration::new(renamed).unwrap().genesis_hash(), configuration.genesis_hash());
     }
 }

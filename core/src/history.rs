@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 /// The configurations that a prefix of the log determines. One governs the prefix's last index. The next configuration
 /// is known too if the prefix contains the change that introduces it.
 ///
-/// Epoch e is ended by the first change to epoch e + 1 among the committed entries of e. If that change is at index i,
-/// and the window is W, then e governs everything up to i + W - 1. Other changes have no effect.
+/// Among the committed entries of epoch e, the first change that introduces epoch e + 1 ends e. If that change is at
+/// index i, and e's window is W, then e governs everything up to i + W - 1. Other changes have no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigurationHistory {
     current: EpochConfiguration,
@@ -24,7 +24,7 @@ pub struct ConfigurationHistory {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochConfiguration {
     pub epoch: Epoch,
-    /// The first index.
+    /// The first index that this epoch governs.
     pub first: Index,
     /// The [level] of the cluster.
     pub level: u32,
@@ -43,7 +43,7 @@ impl EpochConfiguration {
         Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
     }
 
-    /// The epoch that `change` starts at `first`, if the change is valid after this epoch.
+    /// The epoch that `change` introduces, with `first` as its first index. `None` if the change may not follow `self`.
     fn followed_by(&self, change: Change, first: Index) -> Option<EpochConfiguration> {
         let configuration = self.configuration.with_change(&change).ok()?;
         let Change { epoch, level, disks, addresses, .. } = change;
@@ -105,14 +105,15 @@ impl ConfigurationHistory {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
     }
 
-    /// The last index of `epoch`, if this prefix determines it.
+    /// The last index of `epoch`, if this prefix determines it. For an epoch that is two or more before the current
+    /// one, this is only an upper bound.
     #[inline]
     pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
         let after = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
         after.filter(|after| after.epoch > epoch).map(|after| after.first.minus(1))
     }
 
-    /// The history as stored in a snapshot: each configuration with its first index.
+    /// The history as stored in a snapshot. Each *part* is a configuration, as a change, with its first index.
     pub fn parts(&self) -> Vec<(Index, Change)> {
         let epochs = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
         epochs.map(|epoch| (epoch.first, epoch.as_change())).collect()
@@ -123,12 +124,12 @@ impl ConfigurationHistory {
         &self.next.as_ref().unwrap_or(&self.current).configuration
     }
 
-    /// The [level] of the cluster.
+    /// The [level] of the cluster in the latest epoch that the prefix determines.
     pub fn level(&self) -> u32 {
         self.next.as_ref().unwrap_or(&self.current).level
     }
 
-    /// The history of a new cluster. It starts with the latest configuration in `parts`.
+    /// The history of a new cluster, whose first configuration is the latest one in `parts`.
     pub fn from_latest_part(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let (_, Change { draft, .. }) = parts.into_iter().last()?;
         Configuration::new(draft).ok().map(Self::new)
@@ -158,7 +159,7 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    /// A log of no-ops with window changes, each given as (index, epoch, window).
+    /// The history of a log of `length` batches: no-ops, and window changes, each given as (index, epoch, window).
     fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
         let draft = |window| ConfigurationDraft { window, ..Default::default() };
         let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn change_preserves_bootstrap_settings() {
+    fn invalid_drafts_and_a_foreign_genesis_are_refused() {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();

@@ -1,5 +1,5 @@
 //! Identifiers: members, views, log indexes, sessions, disks. Each is a newtype, so that an index is never mistaken for
-//! a round, and has one text form for traces, golden scripts and reports.
+//! a round. Each has one text form for traces, golden scripts and reports.
 
 use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
@@ -161,8 +161,8 @@ impl View {
     const ROUND_BITS: u32 = 44;
     /// The highest epoch that a view can encode.
     pub const EPOCH_MAX: Epoch = Epoch((1 << (u64::BITS - Self::ROUND_BITS)) - 1);
-    /// A peer's round, counted within its epoch, must not exceed this. No cluster reaches it, so a message with a
-    /// higher one is damaged or forged.
+    /// A peer's round, counted within its epoch, must not exceed this. No cluster reaches this limit, so a message with
+    /// a higher round is damaged or forged.
     pub const ROUND_MAX: u64 = 1 << 42;
 
     /// An epoch's initial view, before any leader. Every node that has entered the epoch has promised it.
@@ -227,13 +227,13 @@ impl Index {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub u64);
 
-/// Counts the starts of a node on one disk: one incarnation is one run of the member's process. It is durable before
-/// the first message of that run.
+/// Counts the starts of a node on one disk: one incarnation is one run of the member's process. The number is durable
+/// before the first message of that run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Marks a disk that the cluster has refused: it never opens again. No real count gets this high.
+    /// Marks a disk that the cluster has refused: no node opens that disk again. No real count gets this high.
     pub const RETIRED: Incarnation = Incarnation(u64::MAX / 2 - 1);
 }
 
@@ -264,8 +264,8 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it. In a restored cluster, these indexes are offset to count from the
-    /// cluster's first revision.
+    /// The index of the batch that registered it. In a restored cluster, this is the log index plus an offset, so that
+    /// the values count from the cluster's first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,
@@ -291,7 +291,7 @@ impl Revision {
     }
 }
 
-/// The id of a lease. Clients may choose it.
+/// The id of a lease on keys, as in etcd. Clients may choose the id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LeaseId(pub u64);
 

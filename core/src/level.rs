@@ -11,13 +11,13 @@
 //! each member can be downgraded.
 //!
 //! # Why an older program does no harm
-//! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So it never gets past
-//!   that entry, and votes only in earlier epochs. Members that have the entry refuse the older program's links.
+//! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So the program never
+//!   gets past that entry, and votes only in earlier epochs. Members that have the entry refuse the program's links.
 //! - *On disk*, an older program would mistake a record that it cannot read for damage. So the directory is marked
 //!   before the entry reaches the disk, whether in a record or in a snapshot. Older programs refuse a marked
 //!   directory ([`Journal::require_level`](crate::journal::Journal::require_level)).
 //!
-//! Formats are stable. `core/tests/levels/` has a data directory of each level. All later versions must open them.
+//! Formats are stable. `core/tests/levels/` has a data directory of each level, which all later versions must open.
 
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;

@@ -3,7 +3,7 @@
 //! A [`Node`] processes one [`interface::Input`] at a time and returns the actions to perform as
 //! [`interface::Output`]s. It has no clock, no source of randomness and no I/O. The driver provides time, network and
 //! disk: the simulator provides simulated ones, the server real ones, and [`RamCluster`] keeps all of them in memory.
-//! Three nodes agree on a write to the key-value store:
+//! In this example, three nodes agree on a write to the key-value store:
 //!
 //! ```
 //! use iosdb_core::{NodeId, RamCluster, Span};
@@ -18,8 +18,8 @@
 //! ```
 //! To write a driver, read [`RamCluster::feed`] and [`RamCluster::finish_turn`].
 //!
-//! This crate deliberately uses no threads, sockets, files, clocks or randomness of the operating system (`no_std` and
-//! the ban on `unsafe` keep them out), and knows nothing about the replicated data. That data belongs to a
+//! This crate deliberately uses no threads, sockets, files, clocks or randomness of the operating system: `no_std` and
+//! the ban on `unsafe` keep them out. It also knows nothing about the replicated data, which belongs to a
 //! [`service::Service`].
 #![no_std]
 #![forbid(unsafe_code)]

@@ -50,8 +50,9 @@ pub struct Roster {
     pub voters: BTreeMap<NodeId, RosterDisk>,
     /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
     pub learners: BTreeMap<NodeId, RosterDisk>,
-    /// The cluster's bootstrap information; `genesis` is its first configuration. A new disk needs both to join.
+    /// The cluster's bootstrap information. A new disk needs it to join.
     pub bootstrapped: Option<BootstrapInfo>,
+    /// The cluster's first configuration. A new disk needs it to join, too.
     pub genesis: ConfigurationDraft,
 }
 
@@ -103,7 +104,7 @@ pub struct Edit {
     /// For each of these ids, the learner takes over the vote of the current member.
     pub replace: NodeSet,
     pub remove: NodeSet,
-    /// New addresses of members. Addresses that are left out stay the same.
+    /// The members that move, with their new addresses. Addresses that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
     /// Raises the cluster to at least this [level](crate::level).
@@ -119,7 +120,7 @@ pub enum EditError {
     NotAMember(NodeId),
     /// No learner with this id is connected.
     NotJoined(NodeId),
-    /// Both members would have this address.
+    /// After the edit, these two members would both have this address.
     SameAddress(NodeId, NodeId, String),
     /// The edit changes the members but keeps a quorum system that is specific to the current members.
     NeedsNewQuorumSystem(QuorumSpec),
@@ -159,8 +160,8 @@ impl core::error::Error for EditError {}
 pub enum ChangeProgress {
     /// The change might still take effect.
     Pending,
-    /// The change is in force. For a change that lists the voting disks, this also means that the first entry of its
-    /// epoch is committed. The disks of removed members may then be destroyed.
+    /// The change is in force. For a change that lists the voting disks, this also means that the first entry of the
+    /// new epoch is committed. The disks of removed members may then be destroyed.
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
@@ -190,7 +191,7 @@ impl Roster {
                 change.disks.clear();
             }
         }
-        let checked = Configuration::new(before.draft).and_then(|before| before.with_change(&change));
+        let checked = Configuration::new(before.draft).and_then(|current| current.with_change(&change));
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 
@@ -214,7 +215,7 @@ impl Roster {
     /// Whether the configuration in force is that of `change`. The roster may have additional addresses.
     pub fn shows(&self, change: &Change) -> bool {
         let Change { draft, disks, addresses, .. } = self.as_change();
-        let has_addresses = change.addresses.iter().zip(addresses).all(|(set, shown)| set.or(&shown) == shown);
+        let has_addresses = change.addresses.iter().zip(addresses).all(|(wanted, shown)| wanted.or(&shown) == shown);
         let has_disks = change.disks.is_empty() || disks == change.disks;
         draft == change.draft && has_disks && has_addresses && self.level >= change.level
     }
@@ -234,8 +235,8 @@ impl Roster {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NotAMember(id))?;
             let new = learner(id)?;
-            // Members might reach each other through proxies, so only a different client address shows that the disk is
-            // on another machine.
+            // Members might reach each other through proxies, so only a different client address shows that the new
+            // disk is on another machine than the old one.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
             *old = RosterDisk { addresses, ..new.clone() };
@@ -244,9 +245,9 @@ impl Roster {
             voters.insert(id, learner(id)?.clone());
         }
         voters.retain(|id, _| !edit.remove.contains(*id));
-        for (id, moved) in &edit.moves {
+        for (id, new_addresses) in &edit.moves {
             let disk = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
-            disk.addresses = moved.or(&disk.addresses);
+            disk.addresses = new_addresses.or(&disk.addresses);
         }
         // Addresses for etcd clients are not compared: they might be local addresses, which are the same on every
         // machine.
@@ -270,9 +271,9 @@ mod tests {
     use super::*;
     use alloc::{format, string::ToString, vec};
 
-    fn disk(number: u8, host: u8) -> RosterDisk {
+    fn disk(nonce: u8, host: u8) -> RosterDisk {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
-        RosterDisk { nonce: DiskNonce(number.into()), addresses, silent: None, commit_index: None }
+        RosterDisk { nonce: DiskNonce(nonce.into()), addresses, silent: None, commit_index: None }
     }
 
     /// Three members. New disks have joined as n1 at n1's address, as n2 at a new address, and as n4.
@@ -296,15 +297,15 @@ mod tests {
         NodeSet::only(NodeId(id))
     }
 
-    fn setting(setting: Setting) -> Edit {
+    fn edit_with(setting: Setting) -> Edit {
         Edit { settings: vec![setting], ..Edit::default() }
     }
 
     #[test]
-    fn a_change_lists_disks_and_addresses_only_if_they_differ() {
+    fn a_change_lists_disks_and_addresses_only_if_the_edit_alters_them() {
         let parts = |change: Change| (change.disks.len(), change.addresses.len(), change.level);
         let parts_of = |edit| roster("majority").edited(&edit).unwrap().map(parts);
-        assert_eq!(parts_of(setting(Setting::Window(7))), Some((0, 0, 1)));
+        assert_eq!(parts_of(edit_with(Setting::Window(7))), Some((0, 0, 1)));
         assert_eq!(parts_of(Edit { replace: only(1), ..Edit::default() }), Some((3, 0, 1)));
         assert_eq!(parts_of(Edit { replace: only(2), ..Edit::default() }), Some((3, 3, 1)), "n2 has a new address");
         assert_eq!(parts_of(Edit { level: 2, ..Edit::default() }), Some((0, 0, 2)));
@@ -330,6 +331,6 @@ mod tests {
         assert!(error("majority", Edit { moves, ..Edit::default() }).contains("n0 and n2 would both have"));
         assert!(error("grid:1x3", Edit { add: only(4), ..Edit::default() }).contains("add --quorum"));
         assert!(error("fixed:3", Edit { remove: only(2), ..Edit::default() }).contains("impossible"));
-        assert!(error("majority", setting(Setting::SessionTtl(Span::secs(1)))).contains("may only grow"));
+        assert!(error("majority", edit_with(Setting::SessionTtl(Span::secs(1)))).contains("may only grow"));
     }
 }

@@ -40,9 +40,10 @@ pub struct Options {
     /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
     /// delay applies: the leader waits only for clients that were recently active, and for at most a millisecond.
     pub batch_interval: Span,
-    /// Whether the leader announces each committed batch at once, instead of with its next message.
+    /// Whether the leader announces each commit at once, instead of announcing it in the next message that it sends.
     pub explicit_commit: bool,
-    /// Whether a batch is sent to a quorum of members only, and to the others if the quorum does not answer in time.
+    /// Whether a batch is sent only to a quorum at first, and to the other members if the quorum does not answer in
+    /// time.
     pub thrifty: Thrifty,
     /// Which members run phase 2 on behalf of this node while it is the leader.
     pub delegate: Delegate,
@@ -61,11 +62,11 @@ pub struct Options {
     pub reads_max: usize,
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
-    /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
-    /// of that snapshot. This keeps the log (in memory and on disk) and the work of a restart proportional to the size
-    /// of the state. It also means that snapshots never write more bytes than the log does. As a second rule, a
-    /// snapshot is taken after a compaction has discarded this many bytes of history, and at least half as many as
-    /// remain in the state. Zero turns both rules off.
+    /// The threshold in bytes of two more rules for taking a snapshot. Zero turns both rules off.
+    /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. This
+    ///   rule keeps the log, in memory and on disk, and the work of a restart proportional to the size of the state. It
+    ///   also means that snapshots never write more bytes than the log does.
+    /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
     /// the limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
@@ -83,7 +84,7 @@ pub struct Options {
     /// The layout of the journal's files.
     pub journal: JournalOptions,
     /// The addresses of the members, this one included. Once a configuration change specifies addresses, those take
-    /// precedence. The node itself only reports them to others.
+    /// precedence. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// How this node was started, if the driver provides it. Other members receive this information, and show it to
     /// operators.
@@ -109,9 +110,10 @@ pub enum Delegate {
     /// No delegates: the leader sends every batch to all members itself.
     #[default]
     None,
-    /// This many other members take turns as the delegate.
+    /// This many members other than the leader take turns as the delegate.
     Rotate(u8),
-    /// The follower that forwarded the requests. The leader runs phase 2 itself for requests from its own clients.
+    /// The delegate is the follower that forwarded the requests. The leader runs phase 2 itself for requests from its
+    /// own clients.
     Forwarder,
 }
 
@@ -229,7 +231,7 @@ impl Default for Options {
 pub struct OptionError {
     /// The name as in `ios.toml`.
     pub name: &'static str,
-    /// The rule that the value must follow.
+    /// Why the value is invalid, stated as the rule that it must follow.
     pub why: &'static str,
 }
 
@@ -302,9 +304,9 @@ impl Options {
         }
     }
 
-    /// The time between a leader's heartbeats: `heartbeat`, or half the lease if the lease would otherwise lapse
-    /// between two heartbeats. A configuration change can introduce a lease that is too short for the `heartbeat` of
-    /// some members.
+    /// The time between a leader's heartbeats: `heartbeat`, unless the lease is so short that it lapses between two
+    /// such heartbeats; then half the lease. A configuration change can introduce a lease that is too short for the
+    /// `heartbeat` of some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
         let short_lease =
             configuration.lease().map(|lease| lease.safe_duration()).filter(|lease| *lease <= self.heartbeat);

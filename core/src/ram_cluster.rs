@@ -41,9 +41,10 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub network: VecDeque<Envelope>,
     /// The links that drop all messages, as directed pairs (from, to).
     pub cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Whether `Hello` waits in the network like other messages. If not, it is delivered immediately.
+    /// Whether a `Hello` waits in `network` like other messages. If not, it is delivered immediately.
     pub queues_hellos: bool,
-    /// Whether [`RamCluster::step`] skips the end of the loop iteration, so that further inputs can join it.
+    /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join it. A *turn* is one iteration
+    /// of a driver's loop.
     pub defers_end_of_turn: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
@@ -111,7 +112,7 @@ impl<S: Service> RamCluster<S> {
 }
 
 impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
-    /// A cluster with formatted disks, whose nodes are down. They start with blank copies of `service`.
+    /// A cluster whose disks are formatted and whose nodes are down. The nodes start with blank copies of `service`.
     pub fn formatted(configuration: Configuration, options: Options, service: S, observer: O) -> Self {
         let mut cluster = Self {
             configuration,
@@ -185,8 +186,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Processes.
 
-    /// Replaces the disk of a stopped node with an empty one, and performs `actions` on it. The id may be new to the
-    /// cluster.
+    /// Replaces the disk of a stopped node with an empty one, and performs `actions` on the new disk. The id may be new
+    /// to the cluster.
     pub fn replace_disk(&mut self, id: NodeId, actions: impl IntoIterator<Item = DiskAction>) {
         self.members.resize_with(self.members.len().max(usize::from(id.0) + 1), RamMember::default);
         let member = self.member(id);
@@ -217,7 +218,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         Ok(())
     }
 
-    /// Stops a node, and reports its links as down to the peers. Messages in transit stay in transit.
+    /// Stops a node, and tells its peers that their links to it are down. Messages in transit stay in transit.
     pub fn stop(&mut self, id: NodeId) {
         self.member(id).node = None;
         self.ids().iter().for_each(|peer| self.step(peer, Input::Link { peer: id, up: false }));
@@ -225,8 +226,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Network and time.
 
-    /// Lets the election timeout of every node expire, and then fires only the timers of `id`. Returns whether it
-    /// becomes the leader.
+    /// Lets the election timeout of every node expire, and then fires only the timers of `id`. Returns whether node
+    /// `id` becomes the leader.
     pub fn elect(&mut self, id: NodeId) -> bool {
         self.settle();
         self.now = self.now + self.options.election_timeout.times(2);
@@ -323,14 +324,14 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     /// Feeds one input, and performs or queues the outputs.
     pub fn feed(&mut self, id: NodeId, input: Input) {
-        let index = usize::from(id.0);
-        let Some(node) = self.members.get_mut(index).and_then(|member| member.node.as_mut()) else { return };
+        let position = usize::from(id.0);
+        let Some(node) = self.members.get_mut(position).and_then(|member| member.node.as_mut()) else { return };
         node.step(self.now, input, &mut self.outputs);
         let Self { members, cuts, outputs, observer, network, .. } = self;
         let reaches = |members: &[RamMember<S, D>], to: NodeId| {
             members.get(usize::from(to.0)).is_some_and(|peer| peer.node.is_some()) && !cuts.contains(&(id, to))
         };
-        let is_disk_paused = members[index].is_disk_paused;
+        let is_disk_paused = members[position].is_disk_paused;
         observer.observe(&NodeStep { node: id, outputs, is_disk_paused, reaches: &|to| reaches(members, to) });
         let (mut hellos, mut has_stopped) = (VecDeque::new(), false);
         for output in outputs.drain(..) {
@@ -338,13 +339,13 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
                 Output::Send { to, message } => {
                     let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_));
                     let queue = if is_instant { &mut hellos } else { &mut *network };
-                    let to: NodeSet = to.iter().filter(|to| reaches(members, *to)).collect();
+                    let receivers: NodeSet = to.iter().filter(|peer| reaches(members, *peer)).collect();
                     // The last receiver gets the message itself, which saves a copy.
-                    let copies = core::iter::repeat_n(message, to.len());
-                    queue.extend(to.iter().zip(copies).map(|(to, message)| Envelope { from: id, to, message }));
+                    let copies = core::iter::repeat_n(message, receivers.len());
+                    queue.extend(receivers.iter().zip(copies).map(|(to, message)| Envelope { from: id, to, message }));
                 }
                 Output::Reply { response, .. } => self.last_response = Some(response),
-                Output::Disk { op, action } => members[index].pending.push_back((op, action)),
+                Output::Disk { op, action } => members[position].pending.push_back((op, action)),
                 Output::Fence(_) | Output::Stopped => has_stopped = true,
                 Output::Close { .. } | Output::Note(_) => {}
             }

@@ -49,9 +49,9 @@ pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed when it was read.
     pub is_sealed: bool,
-    /// When the disk was last written, in nanoseconds since 1970. The disk's seal records this.
+    /// When the disk was last written, in nanoseconds since 1970. `None` unless the disk's seal records it.
     pub written: Option<u64>,
-    /// The member's complete phase 1 response.
+    /// The member's complete phase 1 answer.
     answer: Answer,
     /// `None` if the snapshot is damaged.
     state: Option<(Machine<S>, ConfigurationHistory)>,
@@ -137,9 +137,11 @@ impl core::error::Error for RecoveryError {}
 pub struct Recovery<S> {
     /// The cluster's id, and the disks that voted in its first epoch, ordered by member.
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// The phase 1 answer of every added disk, whether or not it votes.
     disks: BTreeMap<DiskNonce, Answer>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
     voters: BTreeMap<NodeId, Answer>,
+    /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
     epoch: Option<Epoch>,
     declared_lost: NodeSet,
     unsealed: NodeSet,
@@ -246,7 +248,7 @@ impl<S: Service> Recovery<S> {
         machine.applied().next() >= self.end && self.declared_lost.is_empty() && has_no_later_entries
     }
 
-    /// The voters at the next index whose disks have been neither added nor declared lost.
+    /// The members that vote on the next index, and whose disks have been neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
         let here: NodeSet = self.voters.keys().copied().collect();
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
@@ -282,8 +284,8 @@ impl<S: Service> Recovery<S> {
     }
 }
 
-/// Whether some later index has a batch from a higher view than any batch at `index`, across all disks. The leader of
-/// that view might have decided on a different batch at `index`.
+/// Whether `answers` have a batch at a later index whose view is above the view of every batch at `index`. The leader
+/// of that higher view might have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
@@ -291,7 +293,8 @@ fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     later.map(|(_, entry)| view(entry)).max() > here
 }
 
-/// Whether some disk holds this batch at `index`, and no disk has lost the payload of a different batch there.
+/// Whether some disk holds the batch with `digest` at `index`, and no disk has lost the payload of a different batch
+/// there.
 fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
     let entries: Vec<_> = answers.values().filter_map(|answer| answer.entries.get(&index)).collect();
     let is_here = entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, held)| held.digest() == digest));

@@ -8,16 +8,16 @@
 //!   acknowledged. A sender that uses less than half of the send window does not load the bottleneck, so its samples
 //!   can only raise the rate. The exception is a sample whose delay exceeds the permitted delay.
 //! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the *permitted delay*: the
-//!   base delay plus the target queueing delay. The base delay is added a second time, capped at two target delays,
-//!   because a write might just miss a group commit.
+//!   base delay plus the target queueing delay. Because a write might just miss a group commit, the permitted delay
+//!   includes the base delay a second time; this extra part is at most two target delays.
 //! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
 //!   at any rate.
 //! - The base delay expires at the end of each *period*. The send window then shrinks to [`WINDOW_MIN`] for one round
 //!   trip, so that the next sample sees an empty queue. Periods are aligned to the clock, so all send windows of a
 //!   member drain together.
-//! - When both directions of a link are busy, they *share* one round trip, and the send window that permits more delay
-//!   would starve the other. So in that case both permit the same delay. They also keep their base delay, because a new
-//!   sample would measure the other direction's queue.
+//! - When both directions of a link are busy, they *share* one round trip. If one send window then permitted more
+//!   delay, it would starve the other, so both permit the same delay. Their base delay also does not expire, because a
+//!   new sample of it would include the other direction's queue.
 //!
 //! A send window only delays sending. Safety does not depend on it.
 
@@ -43,6 +43,7 @@ pub(crate) struct SendWindow {
     period: Span,
     /// The largest send window in bytes.
     limit_max: u64,
+    /// The current send window in bytes.
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
@@ -89,7 +90,7 @@ impl SendWindow {
         self.in_flight
     }
 
-    /// The number of the first flight that is not acknowledged.
+    /// The number that [`SendWindow::send`] was given for the oldest flight that is not acknowledged.
     pub fn oldest(&self) -> Option<u64> {
         self.flights.front().map(|flight| flight.number)
     }
@@ -163,10 +164,10 @@ impl SendWindow {
         };
         let total = bytes_ahead + bytes;
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
-        let is_loaded = 2 * total >= self.limit;
-        if is_loaded || delay > self.permitted_delay() {
+        let loads_bottleneck = 2 * total >= self.limit;
+        if loads_bottleneck || delay > self.permitted_delay() {
             self.rate = rate;
-            self.is_saturated = is_loaded && delay.times(3) >= self.permitted_delay();
+            self.is_saturated = loads_bottleneck && delay.times(3) >= self.permitted_delay();
         } else {
             self.rate = self.rate.max(rate);
         }
@@ -205,6 +206,7 @@ mod tests {
         idle_at: Time,
         /// When each flight was sent, and when it is acknowledged.
         flights: VecDeque<(Time, Time)>,
+        /// How many flights have been sent.
         sent: u64,
     }
 
@@ -225,10 +227,10 @@ mod tests {
                     self.idle_at = self.idle_at.max(self.now) + Span(BYTES * NANOS_PER_SECOND / rate);
                     self.flights.push_back((self.now, self.idle_at + base));
                 }
-                let (sent, acknowledged) = self.flights.pop_front().unwrap();
-                self.now = self.now.max(acknowledged);
+                let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
+                self.now = self.now.max(acknowledged_at);
                 self.window.acknowledge(self.now, self.window.oldest().unwrap());
-                (moved, longest) = (moved + BYTES, longest.max(self.now.since(sent)));
+                (moved, longest) = (moved + BYTES, longest.max(self.now.since(sent_at)));
             }
             (100 * moved / (4 * rate), longest)
         }
@@ -241,8 +243,8 @@ mod tests {
             let base = Span::millis(base);
             // The old send window drains first, at the new rate.
             path.run(rate, base);
-            let drained = path.idle_at;
-            while path.now < drained {
+            let drained_at = path.idle_at;
+            while path.now < drained_at {
                 path.run(rate, base);
             }
             let (used, longest) = path.run(rate, base);

@@ -10,9 +10,9 @@ const COMPARED_CHARS_MAX: usize = 64;
 
 /// The known name that is most similar to `word`, if at most one in three letters is wrong. Case is ignored.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let limit = (word.chars().count() / 3).max(1);
+    let distance_max = (word.chars().count() / 3).max(1);
     let distances = known.into_iter().map(|name| (edit_distance(word, name), name));
-    distances.filter(|(distance, _)| *distance <= limit).min().map(|(_, name)| name)
+    distances.filter(|(distance, _)| *distance <= distance_max).min().map(|(_, name)| name)
 }
 
 /// The number of edits between two words: insert, delete or change a letter, or swap two neighbours.

@@ -1,5 +1,5 @@
 //! The text form of inputs, outputs, messages and disk operations. Simulator traces, golden scripts and logs all print
-//! it, so a line from one can be searched for in the others.
+//! it, so a line from one of them can be searched for in the others.
 //!
 //! A line starts with the variant's name. Common fields (view, index, digest) follow by position, all others as
 //! `key=value`, and a flag is a word that is present or absent. For a payload, only the length is printed.
@@ -20,6 +20,7 @@ fn flag(f: &mut Formatter<'_>, name: &str, is_set: bool) -> Result {
     if is_set { write!(f, " {name}") } else { Ok(()) }
 }
 
+/// Prints `key=value` if there is a value.
 fn option(f: &mut Formatter<'_>, key: &str, value: Option<impl Display>) -> Result {
     value.map_or(Ok(()), |value| write!(f, " {key}={value}"))
 }
@@ -221,7 +222,7 @@ impl Display for SnapshotSeal {
     }
 }
 
-/// The number by which an answer is matched to its request.
+/// The incarnation and counter by which an answer is matched to its request.
 struct Nonce<'a>(&'a (Incarnation, u64));
 
 impl Display for Nonce<'_> {
@@ -231,7 +232,7 @@ impl Display for Nonce<'_> {
     }
 }
 
-/// An index with its batch.
+/// An index with its batch, or with the batch's digest.
 struct Indexed<'a, P>(Index, &'a P);
 
 impl<P: Display> Display for Indexed<'_, P> {

@@ -153,8 +153,8 @@ impl core::error::Error for ParseSpanError {}
 impl FromStr for Span {
     type Err = ParseSpanError;
     fn from_str(text: &str) -> Result<Span, ParseSpanError> {
-        let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-        let (number, name) = text.split_at(digits);
+        let digit_count = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+        let (number, name) = text.split_at(digit_count);
         let number: u64 = number.parse().map_err(|_| ParseSpanError)?;
         let (_, unit) = UNITS.into_iter().find(|(unit_name, _)| *unit_name == name).ok_or(ParseSpanError)?;
         number.checked_mul(unit).map(Span).ok_or(ParseSpanError)

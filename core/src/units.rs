@@ -1,8 +1,8 @@
 //! Durations and sizes in human-readable form: in options, environment variables, `ios.toml` and text commands.
 //!
 //! The parser is in the core because the store's text commands need it too. It uses no library because the core has no
-//! floats. Scenario files do not use it. They keep the stricter text form of [`Span`], which has one spelling for each
-//! unit.
+//! floats. Scenario files do not use this parser. They keep the stricter text form of [`Span`], which has one spelling
+//! for each unit.
 
 use crate::time::Span;
 use core::fmt;
@@ -58,7 +58,7 @@ impl fmt::Display for UnitError {
 
 impl core::error::Error for UnitError {}
 
-/// Parses a duration, such as `90s`, `1.5h` or `1h30m`. Larger units come first. Only 0 needs no unit.
+/// Parses a duration, such as `90s`, `1.5h` or `1h30m`. Larger units come first. Only `0` may omit the unit.
 pub fn duration(text: &str) -> Result<Span, UnitError> {
     let mut rest = text.trim();
     if rest == "0" {
@@ -78,7 +78,7 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
 }
 
 /// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. This is for
-/// commands. Settings require a unit, because etcd's settings are in milliseconds.
+/// commands. Settings require a unit, because in etcd's settings a number without a unit means milliseconds.
 pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
     match Decimal::parse_prefix(text.trim()) {
         Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),
@@ -116,11 +116,11 @@ impl<'t> Decimal<'t> {
     }
 
     /// This number multiplied by `unit`, or `None` on overflow. The result is rounded up, so that a tiny value does not
-    /// become zero, which turns some settings off.
+    /// become zero: a value of zero turns some settings off.
     fn times(&self, unit: u64) -> Option<u64> {
         let numerator: u128 = if self.fraction.is_empty() { 0 } else { self.fraction.parse().ok()? };
-        let part = (numerator * u128::from(unit)).div_ceil(10_u128.pow(self.fraction.len() as u32));
-        self.whole.parse::<u64>().ok()?.checked_mul(unit)?.checked_add(part.try_into().ok()?)
+        let scaled_fraction = (numerator * u128::from(unit)).div_ceil(10_u128.pow(self.fraction.len() as u32));
+        self.whole.parse::<u64>().ok()?.checked_mul(unit)?.checked_add(scaled_fraction.try_into().ok()?)
     }
 }
 

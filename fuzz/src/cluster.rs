@@ -12,8 +12,9 @@ use std::fmt::Debug;
 pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 
 /// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.
-pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
-    let draft = ConfigurationDraft { members: (0..members).map(NodeId).collect(), window: 4, ..Default::default() };
+pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
+    let draft =
+        ConfigurationDraft { members: (0..member_count).map(NodeId).collect(), window: 4, ..Default::default() };
     let configuration = Configuration::new(draft).expect("a legal configuration");
     let journal = JournalOptions { segment_bytes: 24 << 10, segment_records: 16, seal, ..JournalOptions::default() };
     let options =
@@ -22,8 +23,8 @@ pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
 }
 
 /// Creates a cluster whose disks are formatted and whose nodes have not started.
-pub fn formatted(members: u8, seal: Seal) -> Cluster {
-    let NodeConfig { configuration, options, .. } = config(0, members, seal);
+pub fn formatted(member_count: u8, seal: Seal) -> Cluster {
+    let NodeConfig { configuration, options, .. } = config(0, member_count, seal);
     Cluster::formatted(configuration, options, Store::default(), SentMessages::default())
 }
 
@@ -36,8 +37,8 @@ pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     }
 }
 
-/// The messages that nodes have sent. Each message and each client reply must fit a frame and survive encoding and
-/// decoding.
+/// The messages that nodes have sent. The observer also asserts that each message and each client reply fits a frame
+/// and survives encoding and decoding.
 #[derive(Clone, Debug, Default)]
 pub struct SentMessages(pub Vec<Envelope>);
 

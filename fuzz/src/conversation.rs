@@ -74,7 +74,7 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
     decode_frame::<M>(&Bytes::from(frame)).ok()
 }
 
-/// A working cluster that every input starts with. It is created once.
+/// The working cluster from which every fuzz run starts. It is created once.
 struct Fixture {
     cluster: Cluster,
     session: SessionId,
@@ -134,7 +134,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
                 cluster.settle();
             }
             cluster.cuts.clear();
-            // Drops the messages sent while the follower was partitioned, which would fill the sample.
+            // Drops the messages sent while the follower was partitioned. Otherwise they would fill the sample.
             cluster.observer.0.clear();
             cluster.run_for(cluster.options.heartbeat.times(10));
         })
@@ -151,7 +151,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     samples
 }
 
-/// Every kind of request that a client can send to a leader.
+/// A fuzz input with every kind of request that a client can send to a leader.
 fn client_requests() -> Vec<u8> {
     let session = fixture().session;
     let payload = iosdb_store::encode(&[Operation::get(b"A")]).expect("a small request");
@@ -187,11 +187,11 @@ fn client_requests() -> Vec<u8> {
         ClientRequest::new(18, Admin::Roster),
         ClientRequest::new(19, Admin::ChangeMembers { change: Box::new(change), force: false }),
     ];
-    let mut client_requests = vec![0];
+    let mut input = vec![0];
     for request in requests {
-        client_requests.extend([&[0x80][..], &encode(&request), &[0xe0]].concat());
+        input.extend([&[0x80][..], &encode(&request), &[0xe0]].concat());
     }
-    client_requests
+    input
 }
 
 /// Maximum number of messages in a sample.
@@ -258,7 +258,7 @@ mod tests {
         }
     }
 
-    /// A copy of the frame with `number` written at `offset` in its header.
+    /// A copy of the frame in which `number` replaces the varint at `offset` in the header.
     fn with_number(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
         let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
         let (header, payload) = frame[HEAD_LEN..].split_at(header_len);
@@ -287,8 +287,8 @@ mod tests {
                 let Some(changed) = with_number(&frame, offset, edge) else { continue };
                 let repaired = with_checksums::<PeerMessage>(&changed);
                 decoded += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
-                let pause = vec![0xe0; 4];
-                let input = [&[role, step], changed.as_slice(), &pause, &[step], &frame, &pause].concat();
+                let wait = vec![0xe0; 4];
+                let input = [&[role, step], changed.as_slice(), &wait, &[step], &frame, &wait].concat();
                 let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
                 let result = std::panic::catch_unwind(|| conversation(&input));
                 assert!(result.is_ok(), "{edge} at {offset} of {frame:02x?}: {hex}");

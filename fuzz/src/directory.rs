@@ -3,18 +3,19 @@
 //! Directories consist mostly of zeros, so an input is a list of steps:
 //!
 //! ```text
-//! 00  file u8  size u32                 creates or replaces a file of zeros: 0 identity, n segment n
+//! 00  file u8  size u32                 creates or replaces a file, filled with zeros
 //! 01  offset u32  length u16  bytes     writes bytes to the most recently created file
 //! 02  offset u32  length u32            makes a range of that file unreadable
 //! ```
-//! All integers are little-endian. Values out of range are clamped; an unknown step ends the list.
+//! `file` is 0 for the identity file, n for segment n, and 128 + n for snapshot n. All integers are little-endian.
+//! Values out of range are clamped; an unknown step ends the list.
 
 use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
 use std::{collections::BTreeMap, ops::Range};
 
 /// Maximum size of a file in an input, in bytes.
 const FILE_BYTES_MAX: usize = 128 << 10;
-/// Maximum number of files in an input, to bound the cost of processing it.
+/// Maximum number of files in an input, to bound the cost of processing the input.
 const FILES_MAX: usize = 8;
 /// The encoder starts a new run of bytes after this many consecutive zeros.
 const ZERO_GAP_MIN: usize = 8;
@@ -36,16 +37,16 @@ impl Directory {
         let mut directory = Directory::default();
         let mut steps = Steps { rest: input };
         let mut current_file = None;
-        while let Some(step) = steps.take(1) {
-            if directory.step(step[0], &mut steps, &mut current_file).is_none() {
+        while let Some(kind) = steps.take(1) {
+            if directory.apply_step(kind[0], &mut steps, &mut current_file).is_none() {
                 break;
             }
         }
         directory
     }
 
-    fn step(&mut self, step: u8, steps: &mut Steps<'_>, current_file: &mut Option<FileId>) -> Option<()> {
-        if step == 0 {
+    fn apply_step(&mut self, kind: u8, steps: &mut Steps<'_>, current_file: &mut Option<FileId>) -> Option<()> {
+        if kind == 0 {
             let id = file_id(steps.take(1)?[0]);
             let size = steps.take_u32()?.min(FILE_BYTES_MAX);
             if self.files.len() == FILES_MAX && !self.files.contains_key(&id) {
@@ -57,7 +58,7 @@ impl Directory {
         }
         let file = self.files.get_mut(&(*current_file)?)?;
         let start = steps.take_u32()?.min(file.bytes.len());
-        match step {
+        match kind {
             1 => {
                 let length = u16::from_le_bytes(steps.take(2)?.try_into().ok()?);
                 let bytes = steps.take(usize::from(length).min(steps.rest.len()))?;

@@ -49,7 +49,7 @@ pub fn etcd_connection(bytes: &[u8]) {
     panic!("the gateway never becomes idle");
 }
 
-/// Imitates the node's response to a session's request. Other requests get no response.
+/// Imitates the node's response to a registration, a write, or a leader or stale read. Other requests get no response.
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
@@ -122,8 +122,8 @@ fn grpc_calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     const END_STREAM: u8 = 1;
     let mut bytes = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
     for ((path, message), stream) in calls.iter().zip((1..).step_by(2)) {
-        // HPACK's static table has `:method POST` and `:scheme http`. Path and authority are indexed names with literal
-        // values.
+        // HPACK's static table has `:method POST` and `:scheme http`. For `:path` and `:authority` it has the names,
+        // and the values follow as literals.
         let headers = [&[0x83, 0x86, 0x04, path.len() as u8][..], path.as_bytes(), b"\x41\x01h"].concat();
         bytes.extend(frame(HEADERS, END_HEADERS, stream, &headers));
         let message = message();

@@ -49,8 +49,8 @@ pub fn client_frame(bytes: &[u8]) {
 
 fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     check_stream::<M>(bytes);
-    // Checksums reject almost every change to a frame, so a repaired copy is used to reach the decoding after the
-    // checksum test.
+    // Checksums reject almost every change to a frame, so only a copy with repaired checksums reaches the decoder
+    // behind the checksum test.
     let repaired = with_checksums::<M>(bytes);
     check_stream::<M>(&repaired);
     if let Ok(message) = decode_frame::<M>(&Bytes::from(repaired)) {
@@ -91,15 +91,15 @@ pub fn with_checksums<M: Framed>(bytes: &[u8]) -> Vec<u8> {
     frame.resize(frame.len().max(HEAD_LEN), 0);
     let (head, body) = frame.split_at_mut(HEAD_LEN);
     let length = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes")) as usize;
-    let header = length(4).min(body.len());
-    let payload = length(8).min(body.len() - header);
+    let header_len = length(4).min(body.len());
+    let payload_len = length(8).min(body.len() - header_len);
     head[..4].copy_from_slice(&[MAGIC, VERSION, M::KIND as u8, 0]);
-    head[4..8].copy_from_slice(&(header as u32).to_le_bytes());
-    head[8..12].copy_from_slice(&(payload as u32).to_le_bytes());
-    head[12..16].copy_from_slice(&checksum(&[&body[..header + payload]]).to_le_bytes());
+    head[4..8].copy_from_slice(&(header_len as u32).to_le_bytes());
+    head[8..12].copy_from_slice(&(payload_len as u32).to_le_bytes());
+    head[12..16].copy_from_slice(&checksum(&[&body[..header_len + payload_len]]).to_le_bytes());
     let head_checksum = checksum(&[&head[..16]]);
     head[16..].copy_from_slice(&head_checksum.to_le_bytes());
-    frame.truncate(HEAD_LEN + header + payload);
+    frame.truncate(HEAD_LEN + header_len + payload_len);
     frame
 }
 

@@ -111,7 +111,7 @@ fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovere
 /// Performs the disk operations of the journal until there are no more.
 fn settle(journal: &mut Journal, directory: &mut Directory) {
     let (mut now, mut out) = (Time::ZERO, Vec::new());
-    for _ in 0..OPERATIONS_MAX {
+    for _ in 0..SETTLE_ROUNDS_MAX {
         if journal.wants_flush() {
             journal.flush(now, &mut out);
         }
@@ -136,13 +136,13 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
     panic!("the journal never becomes idle");
 }
 
-/// Limit on disk operations. Opening a full directory takes far fewer.
-const OPERATIONS_MAX: usize = 1000;
+/// Limit on the rounds of disk operations in `settle`. Opening a full directory takes far fewer.
+const SETTLE_ROUNDS_MAX: usize = 1000;
 const NODE: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
-/// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
-/// fill a gap of millions of indexes.
+/// give a reason. After opening it must become leader and execute the recovered entries, except if the log has a gap of
+/// millions of indexes, which a leader must fill first.
 fn check_node(directory: Directory, seal: Seal) {
     let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
@@ -205,34 +205,34 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     for action in journal::format(NodeId(0), DiskNonce(7), &configuration) {
         fresh.perform(&action);
     }
-    let first = run_incarnation(fresh.clone(), |instance| {
-        instance.journal.record_bootstrap(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
-        instance.journal.promise(View { round: 1, node: NodeId(0) });
-        (1..=5).for_each(|index| instance.accept(index));
-        instance.append(Record::CommitIndex { index: Index(3) });
+    let first = run_incarnation(fresh.clone(), |opened| {
+        opened.journal.record_bootstrap(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
+        opened.journal.promise(View { round: 1, node: NodeId(0) });
+        (1..=5).for_each(|index| opened.accept(index));
+        opened.append(Record::CommitIndex { index: Index(3) });
     });
-    let second = run_incarnation(first.clone(), |instance| {
-        instance.append(Record::Committed { index: Index(4), batch: batch(4) });
-        (6..=9).for_each(|index| instance.accept(index));
-        instance.append(Record::CommitIndex { index: Index(6) });
+    let second = run_incarnation(first.clone(), |opened| {
+        opened.append(Record::Committed { index: Index(4), batch: batch(4) });
+        (6..=9).for_each(|index| opened.accept(index));
+        opened.append(Record::CommitIndex { index: Index(6) });
     });
-    let long = run_incarnation(first.clone(), |instance| (6..=40).for_each(|index| instance.accept(index)));
-    let crashed = run_incarnation(first.clone(), |instance| {
-        instance.journal.append(Record::Accepted { view: VIEW, index: Index(6), batch: batch(6) });
-        instance.journal.append(Record::Accepted { view: VIEW, index: Index(7), batch: batch(7) });
+    let long = run_incarnation(first.clone(), |opened| (6..=40).for_each(|index| opened.accept(index)));
+    let crashed = run_incarnation(first.clone(), |opened| {
+        opened.journal.append(Record::Accepted { view: VIEW, index: Index(6), batch: batch(6) });
+        opened.journal.append(Record::Accepted { view: VIEW, index: Index(7), batch: batch(7) });
         let mut out = Vec::new();
-        instance.journal.flush(Time::ZERO, &mut out);
+        opened.journal.flush(Time::ZERO, &mut out);
         for output in out {
             let Output::Disk { action, .. } = output else { continue };
-            instance.directory.perform(&action);
+            opened.directory.perform(&action);
         }
     });
-    let sparse = run_incarnation(first.clone(), |instance| {
-        instance.append(Record::Accepted { view: VIEW, index: Index(1 << 40), batch: batch(1) });
+    let sparse = run_incarnation(first.clone(), |opened| {
+        opened.append(Record::Accepted { view: VIEW, index: Index(1 << 40), batch: batch(1) });
     });
-    let promised = run_incarnation(first.clone(), |instance| {
-        instance.journal.promise(View { round: 3 * View::ROUND_MAX, node: NodeId(0) });
-        instance.accept(6);
+    let promised = run_incarnation(first.clone(), |opened| {
+        opened.journal.promise(View { round: 3 * View::ROUND_MAX, node: NodeId(0) });
+        opened.accept(6);
     });
     let mut corrupted = second.clone();
     for (_, bytes) in corrupted.contents() {
@@ -243,19 +243,19 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     }
     let mut unreadable = second.clone();
     let holds_batches = |bytes: &[u8]| bytes.windows(4).any(|four| four == b"pppp");
-    let (last, size) = unreadable
+    let (last_segment, size) = unreadable
         .contents()
         .filter_map(|(file, bytes)| holds_batches(bytes).then_some((file, bytes.len())))
         .last()
         .expect("a segment holds a batch");
-    unreadable.make_unreadable(last, 8192..size);
+    unreadable.make_unreadable(last_segment, 8192..size);
     let snapshot = directory_with_snapshots(fresh.clone());
-    let mut lost = snapshot.clone();
-    let (file, size) = lost
+    let mut snapshot_lost = snapshot.clone();
+    let (file, size) = snapshot_lost
         .contents()
         .find_map(|(file, bytes)| matches!(file, FileId::Snapshot(_)).then_some((file, bytes.len())))
         .expect("the node has taken snapshots");
-    lost.make_unreadable(file, 4096..size);
+    snapshot_lost.make_unreadable(file, 4096..size);
     let all = [
         ("fresh", fresh),
         ("first", first),
@@ -267,7 +267,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         ("apart", sparse),
         ("promised", promised),
         ("snapshot", snapshot),
-        ("snapshot_lost", lost),
+        ("snapshot_lost", snapshot_lost),
     ];
     all.map(|(name, directory)| (name, directory.encode())).to_vec()
 }
@@ -315,9 +315,9 @@ impl OpenJournal {
 fn run_incarnation(mut directory: Directory, run: impl FnOnce(&mut OpenJournal)) -> Directory {
     let (mut journal, _) = open(&mut directory, Seal::Lazy).expect("an undamaged directory opens");
     settle(&mut journal, &mut directory);
-    let mut instance = OpenJournal { journal, directory };
-    run(&mut instance);
-    instance.directory
+    let mut opened = OpenJournal { journal, directory };
+    run(&mut opened);
+    opened.directory
 }
 
 #[cfg(test)]

@@ -9,12 +9,12 @@
 //! | `etcd_connection` | an etcd client's connection | never panics; becomes idle |
 //! | `service_request` | a client's payload, a user's command line, a reply | equal stores stay equal; an accepted read changes nothing; replies can be decoded |
 //! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; later records are recovered too |
-//! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, however the bytes are split; a new snapshot of it is identical |
+//! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, however the bytes are split; a new snapshot restores that state |
 //! | `scenario_text` | a scenario file | is refused with a line number and a reason, or can be printed and parsed again |
 //!
-//! A target panics if its property is violated. The same functions run under `cargo fuzz` (`fuzz_targets/`, see the
-//! README), which searches for new code paths, and on the stable toolchain in `tests/replay.rs`, which runs the
-//! committed corpora and a fixed number of [`mutation`]s of them.
+//! A target panics if its property is violated. The same functions run under `cargo fuzz`
+//! (`fuzz_targets/`, see the README) and in `tests/replay.rs`. The fuzzer searches for new code paths. The test works
+//! on the stable toolchain, and runs the committed corpora and a fixed number of [`mutation`]s of them.
 
 pub mod frame;
 pub mod conversation;

@@ -42,17 +42,17 @@ impl Mutator {
 
     fn mutate(&mut self, input: &mut Vec<u8>) {
         let at = self.random_below(input.len() as u64 + 1) as usize;
-        let rest = input.len() - at;
-        let span_len = self.random_below(rest.min(40) as u64 + 1) as usize;
+        let rest_len = input.len() - at;
+        let span_len = self.random_below(rest_len.min(40) as u64 + 1) as usize;
         match self.random_below(7) {
-            0 if rest > 0 => input[at] ^= 1 << self.random_below(8),
-            1 if rest > 0 => input[at] = self.random_below(256) as u8,
+            0 if rest_len > 0 => input[at] ^= 1 << self.random_below(8),
+            1 if rest_len > 0 => input[at] = self.random_below(256) as u8,
             2 => input.truncate(at),
             3 => drop(input.drain(at..at + span_len)),
             4 => input.extend_from_within(at..at + span_len),
             5 => {
                 let edge = BOUNDARY_VALUES[self.random_below(BOUNDARY_VALUES.len() as u64) as usize].to_le_bytes();
-                let width = rest.min(1 << self.random_below(4));
+                let width = rest_len.min(1 << self.random_below(4));
                 input[at..at + width].copy_from_slice(&edge[..width]);
             }
             _ => {

@@ -51,6 +51,7 @@ fn check_line(line: &str) {
     }
 }
 
+/// Executes a request as a write. Returns whether the store changed, and the reply.
 fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
     let mut reply = Vec::new();
     let before = store.fingerprint();

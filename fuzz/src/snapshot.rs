@@ -19,10 +19,10 @@ pub fn snapshot_stream(bytes: &[u8]) {
     let Some((head, stream)) = bytes.split_first_chunk::<HEADER_LEN>() else { return };
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));
     let whole = restore(index, state_hash, [stream]);
-    let chunks = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
-    assert_eq!(whole.is_ok(), chunks.is_ok(), "chunking changed the result");
-    if let (Ok(mut whole), Ok(chunks)) = (whole, chunks) {
-        assert_eq!(whole.state_hash(), chunks.state_hash());
+    let chunked = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
+    assert_eq!(whole.is_ok(), chunked.is_ok(), "chunking changed the result");
+    if let (Ok(mut whole), Ok(chunked)) = (whole, chunked) {
+        assert_eq!(whole.state_hash(), chunked.state_hash());
         let new_stream = take_snapshot(&mut whole);
         let restored = restore(index, state_hash, [&new_stream[..]]).expect("a snapshot can be restored");
         assert_eq!(restored.state_hash(), whole.state_hash());

@@ -32,7 +32,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
         let live = LIVE_BYTES.fetch_add(layout.size(), Relaxed) + layout.size();
         PEAK_BYTES.fetch_max(live, Relaxed);
         ALLOCATIONS.fetch_add(1, Relaxed);
-        // SAFETY: the caller follows the rules of `GlobalAlloc::alloc`, which are the same.
+        // SAFETY: the caller follows the rules of `GlobalAlloc::alloc`, and `System` has the same rules.
         unsafe { System.alloc(layout) }
     }
 
@@ -62,15 +62,15 @@ fn measure(work: impl FnOnce()) -> Cost {
 fn allocation_is_bounded_by_received_bytes() {
     oversized_lengths_allocate_nothing();
     announced_payloads_allocate_only_received_bytes();
-    counts_in_headers_cost_at_most_a_megabyte();
+    claimed_list_lengths_allocate_less_than_two_megabytes();
     healthy_link_allocates_per_chunk();
     healthy_cluster_allocates_per_batch();
 }
 
-fn head<M: Framed>(header: usize, payload: usize, body: &[u8]) -> Vec<u8> {
+fn head<M: Framed>(header_len: usize, payload_len: usize, body: &[u8]) -> Vec<u8> {
     let mut head = vec![MAGIC, VERSION, M::KIND as u8, 0];
-    head.extend_from_slice(&(header as u32).to_le_bytes());
-    head.extend_from_slice(&(payload as u32).to_le_bytes());
+    head.extend_from_slice(&(header_len as u32).to_le_bytes());
+    head.extend_from_slice(&(payload_len as u32).to_le_bytes());
     head.extend_from_slice(&checksum(&[body]).to_le_bytes());
     head.extend_from_slice(&checksum(&[&head]).to_le_bytes());
     head
@@ -102,8 +102,8 @@ fn announced_payloads_allocate_only_received_bytes() {
     );
 }
 
-fn counts_in_headers_cost_at_most_a_megabyte() {
-    // The lists that a peer can send are `Entries` and the disks in `Hello`; here each claims 2^32 - 1 elements.
+fn claimed_list_lengths_allocate_less_than_two_megabytes() {
+    // A peer can send lists in `Entries`, `Hello` (the disks) and `Promise`. Here each claims 2^32 - 1 elements.
     let count = [0xff, 0xff, 0xff, 0xff, 0x0f];
     let entries = [&[13, 0, 0, 0][..], &count].concat();
     let hello = [&[0, 1, 1, 0, 1, 1, 1, 1][..], &count].concat();
@@ -168,21 +168,22 @@ fn check_link<M: Framed>(message: &M, times: usize, allocations_max: usize) {
 }
 
 /// Counts allocations of all three members and the client together. In the protocol, the cost of a batch must not grow
-/// with the number of its requests. Each request only costs its own encoding and the data that the store and the
-/// sessions keep.
+/// with the number of its requests. A request costs only its encoding, and the data that the store and the sessions
+/// keep for it.
 fn healthy_cluster_allocates_per_batch() {
     const BATCHES: usize = 640;
-    for batch in [1, 16, 64] {
-        let mut replicas = ReplicaCluster::new(batch);
-        let mut nodes = NodeCluster::new(batch);
+    // The number of puts in each batch.
+    for puts in [1, 16, 64] {
+        let mut replicas = ReplicaCluster::new(puts);
+        let mut nodes = NodeCluster::new(puts);
         // Warms up: all keys exist, and all buffers have their final size.
-        replicas.run(BATCHES as u64, batch);
-        nodes.run(20_000 / batch as u64, batch);
-        let allocations = measure(|| replicas.run(BATCHES as u64, batch)).allocations;
-        assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {batch}");
-        let allocations = measure(|| nodes.run(BATCHES as u64, batch)).allocations;
+        replicas.run(BATCHES as u64, puts);
+        nodes.run(20_000 / puts as u64, puts);
+        let allocations = measure(|| replicas.run(BATCHES as u64, puts)).allocations;
+        assert!(allocations <= 3 * BATCHES, "{allocations} allocations for {BATCHES} batches of {puts}");
+        let allocations = measure(|| nodes.run(BATCHES as u64, puts)).allocations;
         // The limit allows for each member keeping the old value of every put.
-        let limit = (12 + 7 * batch) * BATCHES;
-        assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {batch} puts, limit {limit}");
+        let limit = (12 + 7 * puts) * BATCHES;
+        assert!(allocations <= limit, "{allocations} allocations for {BATCHES} batches of {puts} puts, limit {limit}");
     }
 }

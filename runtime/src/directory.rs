@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! LOCK                      locked (flock) by the process that uses the directory; holds its pid
-//! identity                  the identity slots
+//! identity                  which node, disk and cluster this is, in several copies (slots)
 //! identity.new              the identity's temporary name while the directory is being formatted
-//! genesis                   the configuration that the cluster was bootstrapped with; the identity has its hash
+//! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: the disk has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
@@ -170,8 +170,8 @@ impl Directory {
     /// Opens and locks a formatted directory.
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         check_formatted(path)?;
-        // Directories created by the first version of Ios have no snapshot folder. The sync also covers the name of an
-        // identity whose writer was killed.
+        // Directories created by the first version of Ios have no subdirectory for snapshots. The sync also makes the
+        // name of the identity file durable, in case the process that wrote the file was killed before its own sync.
         perform(formatting::subdirectories(path).into_iter().chain([Step::Sync(path.to_owned())]))?;
         let directory = Self::lock(path)?;
         directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
@@ -220,7 +220,7 @@ impl Directory {
         if let Some(lock) = &lock {
             lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_TIMEOUT)?;
         }
-        let directory = Self::at(path, lock)?;
+        let directory = Self::with_lock(path, lock)?;
         directory.check_access(Access::READ_OK)?;
         Ok(directory)
     }
@@ -238,8 +238,9 @@ impl Directory {
             .map_err(unusable(&path, "make"))
     }
 
-    /// The genesis configuration of this directory's cluster. After the bootstrap, the recorded configuration takes
-    /// precedence, so `configured` may list the current members and settings. Only the application must match.
+    /// The genesis configuration of this directory's cluster. After the bootstrap, the `genesis` file takes precedence
+    /// over `configured`, which may therefore list the current members and settings. The two must agree only in their
+    /// `application`.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_usable = |recorded: &Configuration| {
@@ -252,8 +253,8 @@ impl Directory {
     /// Records the genesis configuration, unless the directory already has it. A torn write counts as absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
-            // The process that wrote the file may have been killed before its sync. Its name becomes durable when the
-            // directory is opened or formatted.
+            // The process that wrote the file may have been killed before its sync. The file's name becomes durable
+            // when the directory is opened or formatted.
             return perform([Step::Sync(self.path.join(GENESIS))]);
         }
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
@@ -271,13 +272,13 @@ impl Directory {
     }
 
     /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
-    /// blank, or else never used and formatted for the same `node` and cluster (`genesis` hash).
-    pub fn create(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
+    /// blank, or else formatted for the same `node` and `genesis_hash` but never used.
+    pub fn create(path: &Path, node: NodeId, genesis_hash: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
         let may_format = |contents: &Contents| match contents {
             Contents::Missing | Contents::Blank => true,
-            Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis),
+            Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis_hash),
             Contents::Used | Contents::Foreign(_) => false,
         };
         match contents(path)? {
@@ -330,7 +331,7 @@ impl Directory {
         Self::lock_within(path, Duration::ZERO)
     }
 
-    fn at(path: &Path, lock: Option<File>) -> Result<Self, DirectoryError> {
+    fn with_lock(path: &Path, lock: Option<File>) -> Result<Self, DirectoryError> {
         let folder = Folder::open(path).map_err(unusable(path, "open"))?;
         Ok(Self { path: path.to_owned(), folder, _lock: lock })
     }
@@ -353,10 +354,11 @@ impl Directory {
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
             tracing::debug!(path = %lock_path.display(), "cannot write the pid to the lock file");
         }
-        Self::at(path, Some(lock))
+        Self::with_lock(path, Some(lock))
     }
 
-    /// Whether every user of the machine has access. Group permissions do not count, because orchestrators use them.
+    /// Whether every user of the machine has access. Group permissions do not count, because container orchestrators
+    /// use them.
     pub fn is_open_to_all(path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|directory| directory.mode() & 0o007 != 0)
     }
@@ -364,11 +366,11 @@ impl Directory {
     /// When the member last wrote to its files, in nanoseconds since 1970.
     pub fn last_written(&mut self) -> Option<u64> {
         let files = self.files().ok()?;
-        let written = files.iter().filter_map(|(file, _)| {
-            let file = fs::metadata(self.path.join(file.to_string())).ok()?;
-            u64::try_from(file.mtime()).ok()?.checked_mul(1_000_000_000)?.checked_add_signed(file.mtime_nsec())
+        let write_times = files.iter().filter_map(|(file, _)| {
+            let stat = fs::metadata(self.path.join(file.to_string())).ok()?;
+            u64::try_from(stat.mtime()).ok()?.checked_mul(1_000_000_000)?.checked_add_signed(stat.mtime_nsec())
         });
-        written.max()
+        write_times.max()
     }
 
     pub fn path(&self) -> &Path {
@@ -424,16 +426,16 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| shortages.contains(&error))
 }
 
-/// Locks a file. If another process holds the lock, tries for at most `timeout`.
+/// Locks `lock`, the lock file of the directory at `path`. If another process holds it, tries for at most `timeout`.
 #[expect(clippy::disallowed_methods, reason = "at startup, sleeping delays no other work and no deadline")]
 fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
-    const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+    const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
     let mut remaining = timeout;
     loop {
         match flock(lock, mode) {
             Err(Errno::WOULDBLOCK) if !remaining.is_zero() => {
-                thread::sleep(RETRY_INTERVAL);
-                remaining = remaining.saturating_sub(RETRY_INTERVAL);
+                thread::sleep(LOCK_POLL_INTERVAL);
+                remaining = remaining.saturating_sub(LOCK_POLL_INTERVAL);
             }
             Err(Errno::WOULDBLOCK) => break,
             result => return result.map_err(|error| unusable(&path.join(LOCK), "lock")(error.into())),
@@ -453,8 +455,8 @@ enum Contents {
     Missing,
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
-    /// A formatted directory without a segment. No node has sent a message from it, because a node creates a segment
-    /// first.
+    /// A formatted directory without a segment. No node has sent a message while using it, because a node creates a
+    /// segment before its first message.
     Unused(Identity),
     /// The directory of a node, or what is left of it.
     Used,

@@ -53,7 +53,7 @@ const WAKES_PER_ITERATION: usize = 64;
 const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
-const DISK_FIRST_THRESHOLD: usize = 64;
+const DISK_FIRST_CONNECTIONS: usize = 64;
 /// How long the loop continues after the node has stopped, to send its last responses.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
 /// Maximum number of readiness events taken from one poll.
@@ -108,7 +108,7 @@ struct LoopState {
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
     /// The read buffer for peers only. Payloads from peers stay in the log and keep their buffer allocated. If clients
-    /// shared the buffer, their payloads would stay in memory too.
+    /// shared the buffer, the clients' payloads would stay in memory too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,
@@ -251,11 +251,12 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the responses exceed
-    /// their budget, or if there is something to send or to write; the next iteration does the rest.
+    /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the responses reach
+    /// [`RESPONSE_BYTES_PER_ITERATION`], or if waking the node yields a peer message or a disk operation; the next
+    /// iteration does the rest.
     fn step_all(&mut self) {
         let LoopState { inputs, out, step_started_at, .. } = &mut self.state;
-        // The clock is read only once, because all inputs had arrived by this time.
+        // One reading of the clock serves all inputs, because all of them had arrived by this time.
         *step_started_at = self.clock.now();
         let (mut counted_outputs, mut response_bytes) = (out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
@@ -274,10 +275,11 @@ impl<S: Service> EventLoop<S> {
             if self.node.deadline().is_none_or(|(at, _)| at > now) {
                 return;
             }
-            let before = out.len();
+            let first_new = out.len();
             self.node.step(now, Input::Wake, out);
             // The node's next step may take long, and these outputs should not wait for it.
-            let has_io = out[before..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
+            let has_io =
+                out[first_new..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
             if is_over_budget(out) || has_io {
                 return;
             }
@@ -292,7 +294,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
-        if self.clients.unsent_count() > DISK_FIRST_THRESHOLD {
+        if self.clients.unsent_count() > DISK_FIRST_CONNECTIONS {
             self.submit_operations(now);
         }
         self.clients.flush(now, &mut self.state.inputs);
@@ -326,7 +328,7 @@ impl<S: Service> EventLoop<S> {
         Report { host, ..report }
     }
 
-    /// The usage of the client side, with the node's own refusals added.
+    /// The resource usage of the client side, with the node's own refusals added.
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
         usage.refusals.requests += self.overload_refusals;
@@ -336,7 +338,7 @@ impl<S: Service> EventLoop<S> {
     /// Distributes the node's outputs to the connection and disk queues. Returns `Some` if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
-        self.extend_replies(now);
+        self.extend_reports_and_count_refusals(now);
         let LoopState { inputs, out, operations, encoder, step_started_at, oversized_message_log, .. } =
             &mut self.state;
         let mut members_changed = false;
@@ -377,7 +379,7 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Adds the facts that only the runtime knows to the node's reports, and counts refusals.
-    fn extend_replies(&mut self, now: Time) {
+    fn extend_reports_and_count_refusals(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {
             match output {

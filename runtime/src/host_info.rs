@@ -31,7 +31,7 @@ use std::{
 };
 
 /// At most this many recent elections are remembered. Beyond that, the exact count does not matter.
-const ELECTIONS_MAX: usize = 64;
+const REMEMBERED_ELECTIONS_MAX: usize = 64;
 
 /// How often disk space and memory are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl UsageSampler {
         let latest = Arc::new(Mutex::new(Usage::default()));
         let (_stop, stop_receiver) = channel();
         let (shared_usage, data) = (latest.clone(), data.to_owned());
-        let watch = move || {
+        let sample_until_stopped = move || {
             loop {
                 let sample = Usage { disk: disk_usage(&data), memory: memory_usage() };
                 *shared_usage.lock().unwrap_or_else(PoisonError::into_inner) = sample;
@@ -64,7 +64,7 @@ impl UsageSampler {
                 }
             }
         };
-        thread::Builder::new().name("host-info".to_owned()).spawn(watch)?;
+        thread::Builder::new().name("host-info".to_owned()).spawn(sample_until_stopped)?;
         Ok(Self { latest, _stop })
     }
 
@@ -123,7 +123,7 @@ impl ElectionCounter {
     }
 
     fn record(&mut self, now: Time) {
-        if self.times.len() == ELECTIONS_MAX {
+        if self.times.len() == REMEMBERED_ELECTIONS_MAX {
             self.times.pop_front();
         }
         self.times.push_back(now);
@@ -154,11 +154,12 @@ impl HostInfo {
     }
 }
 
-/// Warns if this member's own name has resolved to a loopback `address`, where other machines cannot reach it. Debian,
+/// Warns if this member's own name has resolved to a loopback `address`, which other machines cannot reach. Debian,
 /// for example, maps a machine's own name to 127.0.1.1.
 ///
 /// There is no warning if the whole cluster runs on one machine. To detect that, a background thread resolves the names
-/// of the other members, which may take long. When it warns, it also stores `address` in `found` for the report.
+/// of the other members, which may take long. When that thread warns, it also stores `address` in `found` for the
+/// report.
 pub(crate) fn check_loopback(
     node: NodeId,
     address: SocketAddr,
@@ -210,8 +211,8 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
-/// The number of open files. Since Linux 6.2 it is the size of `/proc/self/fd`. That is tried first, because counting
-/// thousands of entries would delay the event loop.
+/// The number of open files. Since Linux 6.2 it is the size of `/proc/self/fd`. The size is tried first, because
+/// counting thousands of entries would delay the event loop.
 fn open_files() -> u64 {
     let directory = "/proc/self/fd";
     match fs::metadata(directory).map_or(0, |directory| directory.len()) {
@@ -251,7 +252,7 @@ fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
     let memory_of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         // In cgroup v2 the list of controllers is empty. In cgroup v1 each controller has its own hierarchy.
-        let (root, limit, used) = match controllers {
+        let (root, limit_file, used_field) = match controllers {
             "" => (root.to_owned(), "memory.max", "anon "),
             "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),
             _ => return None,
@@ -259,8 +260,8 @@ fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
         let memory_of = |group: &Path| {
             let read = |name| fs::read_to_string(root.join(group).join(name)).ok();
             Some(Utilization {
-                limit: read(limit)?.trim().parse().ok()?,
-                used: number_after(&read("memory.stat")?, used)?,
+                limit: read(limit_file)?.trim().parse().ok()?,
+                used: number_after(&read("memory.stat")?, used_field)?,
             })
         };
         Path::new(group.trim_start_matches('/')).ancestors().filter_map(memory_of).min_by_key(|memory| memory.limit)
@@ -301,7 +302,7 @@ mod tests {
         assert!(host.durable);
         assert!(0 < host.memory.used && host.memory.used <= host.memory.limit, "{host:?}");
         (0..100).for_each(|_| host_info.elections.record(late));
-        assert_eq!(host_info.elections.times.len(), ELECTIONS_MAX);
+        assert_eq!(host_info.elections.times.len(), REMEMBERED_ELECTIONS_MAX);
     }
 
     #[test]
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_a_control_group_and_its_parents_counts_in_both_versions() {
+    fn the_lowest_limit_of_a_control_group_and_its_parents_applies_in_cgroup_v1_and_v2() {
         let root = tempfile::tempdir().unwrap();
         let write = |group: &str, name: &str, limit: &str, statistics: &str| {
             let group = root.path().join(group);

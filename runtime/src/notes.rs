@@ -76,7 +76,7 @@ kinds! {
     Admin "admin",
 }
 
-/// Warns if the node sends heartbeats more often than its `heartbeat` option says.
+/// Warns if the node sends heartbeats more often than its options say. `heartbeat` is then the interval that it uses.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
@@ -93,7 +93,7 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
 pub(crate) struct NoteLog {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
-    /// One limiter per event kind and affected member, so the number of limiters is bounded.
+    /// One limiter per event kind and, for events about a link, per peer. So the number of limiters is bounded.
     limiters: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
@@ -117,8 +117,8 @@ impl NoteLog {
         counts.map(|(name, count)| format!("{name}={}", count.get())).collect::<Vec<_>>().join(" ")
     }
 
-    /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `votes` is false for a learner.
-    pub(crate) fn record(&mut self, now: Time, note: &Note, votes: bool) {
+    /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `is_voter` is false on a learner.
+    pub(crate) fn record(&mut self, now: Time, note: &Note, is_voter: bool) {
         let kind = kind(note) as usize;
         // Every request causes several events. Only one thread writes the counter, so the costly atomic addition is not
         // needed.
@@ -127,22 +127,22 @@ impl NoteLog {
         if log_if_verbose(note) {
             return;
         }
-        let member = match note {
+        let link_peer = match note {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let limiter = self.limiters.entry((kind, member)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
+        let limiter = self.limiters.entry((kind, link_peer)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
         if let Some(suppressed) = limiter.record(now) {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
             }
-            log(note, votes);
+            log(note, is_voter);
         }
     }
 }
 
-/// Logs an event that is too frequent or too detailed for operators. Returns false for all other events, without
-/// logging.
+/// If the event is too frequent or too detailed for operators, logs it below `info` and returns true. Returns false for
+/// all other events, without logging.
 fn log_if_verbose(note: &Note) -> bool {
     match note {
         // [`crate::disk`] logs when a disk becomes full. This event repeats at every write attempt.
@@ -181,7 +181,8 @@ fn log_if_verbose(note: &Note) -> bool {
     true
 }
 
-fn log(note: &Note, votes: bool) {
+/// Logs an event for operators.
+fn log(note: &Note, is_voter: bool) {
     match note {
         Note::Opened { incarnation, promised, unknown, loss } => {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
@@ -189,7 +190,7 @@ fn log(note: &Note, votes: bool) {
                 tracing::warn!(unknown, loss, "the disk lost records; they are being repaired from the other members");
             }
         }
-        Note::Bootstrapped { cluster } if !votes => {
+        Note::Bootstrapped { cluster } if !is_voter => {
             tracing::info!(%cluster, "joined the cluster, as a learner")
         }
         Note::Bootstrapped { cluster } => tracing::info!(%cluster, "the cluster is bootstrapped"),
@@ -227,7 +228,7 @@ mod tests {
     use iosdb_core::{Ignored, Span, message::LinkRefusal};
 
     #[test]
-    fn events_for_operators_are_rate_limited_for_each_member() {
+    fn events_for_operators_are_rate_limited_per_peer() {
         let mut log = NoteLog::new(&Registry::default());
         let refused = |peer| Note::RefusedLink { peer: NodeId(peer), why: LinkRefusal::Cluster };
         for ms in 0..5000 {

@@ -50,6 +50,7 @@ pub fn raise_file_limit(wanted: u64) -> Option<u64> {
     }
 }
 
+/// How many client connections fit into a limit of `open_files`.
 fn connections_within(limits: ClientLimits, open_files: u64) -> usize {
     let shortfall = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
     // Allow at least one connection, so that an operator can run `ios doctor`.

@@ -1,6 +1,6 @@
-//! Serves clients while a member starts. Reading its state may take seconds, and resolving its own name may take
-//! minutes. Health checks must see during that time that the process is alive but not ready. All other requests are
-//! refused.
+//! Serves clients while a member starts. Reading the member's state may take seconds, and resolving its own host name
+//! may take minutes. Health checks must see during that time that the process is alive but not ready. All other
+//! requests are refused.
 
 use crate::{clients::Clients, source::Source};
 use iosdb_gateway::Scope;
@@ -46,7 +46,7 @@ impl Drop for Opening<'_> {
 }
 
 /// Runs `work` on a separate thread, and serves `clients` meanwhile. The listeners and connections stay registered
-/// with `poll`, for the event loop.
+/// with `poll`, so that the member's main event loop can take them over.
 pub(crate) fn serve_meanwhile<T: Send>(
     clients: &mut Clients,
     poll: &mut Poll,
@@ -63,6 +63,7 @@ pub(crate) fn serve_meanwhile<T: Send>(
     })
 }
 
+/// The temporary event loop. It runs until `new_listeners` delivers `None`.
 fn serve(
     clients: &mut Clients,
     poll: &mut Poll,

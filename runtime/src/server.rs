@@ -54,8 +54,8 @@ pub struct ServerConfig {
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
-    /// The peer address of every member, this one included, as `host:port`. They are tried in addition to addresses
-    /// that a configuration change has recorded. Names are resolved for every connection attempt.
+    /// The peer address of every member, this one included, as `host:port`. These addresses are tried in addition to
+    /// those that a configuration change has recorded. Host names are resolved for every connection attempt.
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
@@ -83,7 +83,7 @@ pub struct ClientPorts {
     pub metrics: Option<String>,
     /// If these files are given, the `etcd` address accepts only TLS.
     pub tls: Option<TlsFiles>,
-    /// Additional addresses of this member. Requests from browsers may use their host names.
+    /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
 }
 
@@ -153,9 +153,9 @@ impl Stopper {
 }
 
 impl Server {
-    /// Starts a thread and opens the node on it. Waits until this member's own name resolves and its address
+    /// Starts a thread and opens the node on it. Waits until this member's own host name resolves and its address
     /// can be bound. During that time, and while the state is read, health checks report that the member is opening.
-    /// Errors after the start are only reported by [`Server::join`].
+    /// Errors after the start are reported only by [`Server::join`].
     pub fn start<S: Service + Send + 'static>(config: ServerConfig, service: S) -> Result<Self, ServerError> {
         let (opened, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
@@ -231,14 +231,14 @@ fn open<S: Service + Send>(
         let sockets = bind_peer_and_etcd(config)?;
         Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
     });
-    let (node, (peers, etcd)) = opened.map_err(system_error("serve health checks"))??;
+    let (node, (peer_socket, etcd)) = opened.map_err(system_error("serve health checks"))??;
     if config.listen_peers.is_none() {
-        host_info::check_loopback(config.node, peers.address, &config.peers, host_info.loopback_address.clone());
+        host_info::check_loopback(config.node, peer_socket.address, &config.peers, host_info.loopback_address.clone());
     }
     if is_unpersisted {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = peers.listen(UNENCRYPTED_WARNING)?;
+    let listener = peer_socket.listen(UNENCRYPTED_WARNING)?;
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
@@ -284,7 +284,7 @@ fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metri
 }
 
 /// Starts the listeners that must answer health checks while the node opens. `client` is bound last, because binding
-/// may have to wait until its name resolves.
+/// may have to wait until its host name resolves.
 fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<(), ListenError> {
     if let Some(address) = &ports.metrics {
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
@@ -309,14 +309,14 @@ fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<Boun
     Ok((peers, etcd))
 }
 
-/// The certificates of the `etcd` address, if it speaks TLS.
+/// If the `etcd` address speaks TLS, returns its certificates and warns that the other addresses are unprotected.
 fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, ServerError> {
     let ClientPorts { client, http, etcd: Some(_), tls: Some(files), .. } = &config.clients else { return Ok(None) };
     let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
     let certificates = Certificates::watch(files.clone(), address).map_err(ServerError::Tls)?;
-    let peers = config.listen_peers.as_ref().or(config.peers.get(&config.node));
+    let peer_address = config.listen_peers.as_ref().or(config.peers.get(&config.node));
     let unprotected: Vec<&str> =
-        [Some(client), peers, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
+        [Some(client), peer_address, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
     tracing::warn!(
         open = %unprotected.join(","),
         "TLS protects only the `etcd` address: anyone who reaches one of these other addresses can read and write all \
@@ -335,7 +335,7 @@ pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() 
         .map_err(system_error("serve health checks"))??)
 }
 
-/// Reads the state from the data directory.
+/// Opens the node with the state in the data directory.
 fn open_node<S: Service>(
     config: &ServerConfig,
     service: S,
@@ -436,7 +436,7 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
     })
 }
 
-/// Seals the directory of a stopped member, so that the member never starts with it again.
+/// Seals the data directory of a stopped member, so that the member never starts with that directory again.
 pub fn seal(data: &Path) -> Result<(), ServerError> {
     let mut directory = Directory::open(data).map_err(ServerError::Directory)?;
     let written = directory.last_written();
@@ -457,8 +457,8 @@ pub fn write_for_owner(
     written.and(chowned).map(|()| owner)
 }
 
-/// Performs the operations that format a directory. `files` is needed only to restore a backup, which also writes a
-/// snapshot.
+/// Performs the operations that format or seal a directory. `files` is needed only to restore a backup, which also
+/// writes a snapshot.
 fn perform(
     directory: &Directory,
     files: Option<&Files>,

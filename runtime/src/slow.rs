@@ -1,4 +1,4 @@
-//! The slow-request log line: how long requests took, which phase took longest, and who sent the first request.
+//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of them.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -7,8 +7,9 @@
 //! | `consensus` | from the sync until a quorum had stored the batch: other members' disks, or the network |
 //! | `apply` | executing requests, and all other computation of the node |
 //!
-//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and report
-//! how many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
+//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited, because
+//! a slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many were
+//! suppressed.
 
 use iosdb_core::{Caller, Index, Note, Span, Time};
 use iosdb_net::LogLimiter;
@@ -77,8 +78,8 @@ impl SlowLog {
         }
     }
 
-    /// Logs a slow step: the node computed from `started_at` until `now`, and every request that arrived meanwhile had
-    /// to wait.
+    /// Logs a step of the node if it was slow. The node computed from `started_at` until `now`, and every request that
+    /// arrived meanwhile had to wait.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time) {
         let apply = now.since(started_at);
         if apply >= self.threshold

@@ -70,7 +70,7 @@ fn count() -> Bytes {
     encode(&[Operation::count(Keys::ALL)]).unwrap()
 }
 
-/// The number of keys, and the number of revisions written up to that count.
+/// From the outcome of a [`count`] request: the number of keys, and the number of revisions that writes had created.
 fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
@@ -105,8 +105,8 @@ fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
 
     driver.submit(Access::Read, count(), deadline);
     let last = await_completions(&mut driver, 1).remove(0);
-    let (keys, revision) = keys_and_revisions(last.outcome);
-    assert_eq!((keys, revision), (1000, 1000), "a put executed twice would create an extra revision");
+    let (keys, revisions) = keys_and_revisions(last.outcome);
+    assert_eq!((keys, revisions), (1000, 1000), "a put executed twice would create an extra revision");
     driver.close(deadline).unwrap();
     assert_eq!(driver.connections(), 0);
 }
@@ -127,7 +127,7 @@ fn many_threads_share_a_store_with_a_low_limit_on_concurrent_calls() {
 
 #[test]
 fn an_unresolvable_name_does_not_affect_other_addresses() {
-    // Other machines know the member by that name, but this one does not.
+    // Other machines know the member by this name, but this machine cannot resolve it.
     let unresolvable = "gone.invalid:7200".to_owned();
     let member = SingleMember::start_announcing(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
     let addresses = [unresolvable, member.address.clone()];
@@ -136,7 +136,7 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
 }
 
 #[test]
-fn a_turn_ends_on_time() {
+fn a_turn_does_not_return_before_its_deadline() {
     let member = SingleMember::start();
     let mut driver = Driver::new(std::slice::from_ref(&member.address), DriverOptions::default()).unwrap();
     let until = driver.now() + Span::micros(300);

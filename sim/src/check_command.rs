@@ -34,7 +34,7 @@ pub struct CheckArgs {
     json: bool,
 }
 
-/// The number of files with each verdict.
+/// The number of histories with each verdict other than `ok`.
 #[derive(Default)]
 pub struct VerdictCounts {
     pub illegal: usize,
@@ -55,8 +55,8 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
             let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
             format!("{name}: line {line}: expected text in UTF-8, found other bytes")
         })?;
-        let read = foreign::read(&text, args.format, args.model);
-        histories.push(read.map_err(|error| format!("{name}: {error}"))?);
+        let parsed = foreign::read(&text, args.format, args.model);
+        histories.push(parsed.map_err(|error| format!("{name}: {error}"))?);
     }
     let mut counts = VerdictCounts::default();
     for (file, (history, model)) in args.files.iter().zip(&histories) {
@@ -73,8 +73,8 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
     Ok(counts)
 }
 
-/// Runs a seed and reports its linearizability verdict. Every run ends with that check, unless another violation ends
-/// the run first.
+/// Runs a seed and reports its linearizability verdict. Every run ends with a check of linearizability, unless a
+/// violation of another oracle ends the run first.
 fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     let (name, scenario) = seed.load(None)?;
     let outcome = run_catching_panics(&mut world::run, &scenario);

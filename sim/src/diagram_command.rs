@@ -54,10 +54,12 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
             let diagram = diagram_of_steps(&Program::default(), &name, &text, &trail, window);
             (name.clone(), diagram.map_err(|error| format!("{name}: {error}"))?)
         }
-        file => {
+        file_and_text => {
             let (name, scenario) = args.seed.load(args.file.as_deref())?;
             // The text on the page must reproduce this run, so the file's own text is used only without `--seed`.
-            let text = file.filter(|_| args.seed.seed.is_none()).map_or_else(|| scenario.to_string(), |(_, text)| text);
+            let text = file_and_text
+                .filter(|_| args.seed.seed.is_none())
+                .map_or_else(|| scenario.to_string(), |(_, text)| text);
             let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
             (name, diagram)
         }

@@ -30,8 +30,8 @@ fn usage() -> Usage {
     let read_field = |file: &str, position: usize| -> Option<u64> {
         std::fs::read_to_string(file).ok()?.split_whitespace().nth(position)?.parse().ok()
     };
-    let pages = read_field("/proc/self/statm", 1);
-    Usage { cpu_nanos: read_field("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE_BYTES) }
+    let resident_pages = read_field("/proc/self/statm", 1);
+    Usage { cpu_nanos: read_field("/proc/self/schedstat", 0), memory: resident_pages.map(|pages| pages * PAGE_BYTES) }
 }
 
 /// The page size in bytes, assumed for every machine that runs this. `statm` counts in pages.

@@ -67,16 +67,16 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
         None => {
             let cluster = parse_scenario_lines(&format!("cluster {}", args.cluster))?.cluster;
             let requested = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
-            let requested = if args.gate { GATE.to_vec() } else { Vec::from([(requested, args.change)]) };
+            let searches = if args.gate { GATE.to_vec() } else { Vec::from([(requested, args.change)]) };
             let setups: Vec<Setup> =
-                requested.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
+                searches.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
             if setups.is_empty() {
                 return Err("a membership change needs a leader; allow at least one election with --views".into());
             }
-            let limit = args.limit.map(|limit| limit / setups.len() as u32);
+            let time_per_setup = args.limit.map(|limit| limit / setups.len() as u32);
             let mut code = EXIT_OK;
             for setup in setups {
-                code = code.max(search(args, &setup, limit)?);
+                code = code.max(search(args, &setup, time_per_setup)?);
                 if code == EXIT_VIOLATION {
                     break;
                 }
@@ -86,8 +86,9 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
     }
 }
 
-fn setups(cluster: &Cluster, bounds: Bounds, change: bool) -> Vec<Setup> {
-    if !change {
+/// The setups that cover `bounds`. Replacing a member takes one more machine and one more index.
+fn setups(cluster: &Cluster, bounds: Bounds, replaces_member: bool) -> Vec<Setup> {
+    if !replaces_member {
         return Setup::all(cluster, &Program::default(), bounds);
     }
     let cluster = Cluster { nodes: cluster.nodes + 1, spares: 1, window: 1, ..cluster.clone() };

@@ -12,23 +12,23 @@ use std::{
 };
 
 /// Maximum number of failures that a sweep shrinks. Only the first failure of each property is shrunk.
-const SHRUNK_MAX: usize = 3;
+const SHRINKS_MAX: usize = 3;
 
 /// Saves failures as scenario files.
 pub struct FailureSaver {
     folder: PathBuf,
-    /// The profile or the scenario file that the seeds stand for.
+    /// The name of the profile or scenario file that is run with each seed.
     source_name: String,
     /// How many more failures may be shrunk.
     shrinks_left: usize,
-    /// The properties for which a failure was shrunk.
+    /// The properties for which a failure was shrunk, each as its oracle and its `Violation::property`.
     shrunk_properties: BTreeSet<(Oracle, String)>,
 }
 
 impl FailureSaver {
-    /// Saves the failures of a profile or a scenario file in `folder`, and shrinks them if `should_shrink` is set.
+    /// Creates a saver that writes to `folder`, and also shrinks failures if `should_shrink` is set.
     pub fn new(folder: &Path, source_name: String, should_shrink: bool) -> Self {
-        let shrinks_left = if should_shrink { SHRUNK_MAX } else { 0 };
+        let shrinks_left = if should_shrink { SHRINKS_MAX } else { 0 };
         Self { folder: folder.to_path_buf(), source_name, shrinks_left, shrunk_properties: BTreeSet::new() }
     }
 

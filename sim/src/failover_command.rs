@@ -30,9 +30,9 @@ const SEEDS: Range<u64> = 0..2000;
 /// The factor by which a measured median may differ from its reference figure. Changing the scenario generator is like
 /// running other seeds, so the factor is well above the difference between two ranges of seeds.
 const MEDIAN_TOLERANCE: f64 = 1.3;
-/// The same for a 99th percentile, which depends on a handful of runs.
+/// The tolerance for a 99th percentile. It is wider, because that percentile depends on a handful of runs.
 const P99_TOLERANCE: f64 = 2.0;
-/// With fewer samples, random variation could exceed the tolerances.
+/// Minimum number of samples of a measurement. With fewer, random variation could exceed the tolerances.
 const SAMPLES_MIN: u64 = 200;
 
 #[derive(Args)]
@@ -77,7 +77,7 @@ fn measure() -> Result<FailoverTimes, String> {
 }
 
 /// The percentiles of a measurement, if it has enough samples.
-fn measured(times: &FailoverTimes, name: &str) -> Result<Percentiles, String> {
+fn measured_percentiles(times: &FailoverTimes, name: &str) -> Result<Percentiles, String> {
     let samples = times.counts().find(|(other, _)| *other == name).map_or(0, |(_, samples)| samples);
     let percentiles = Percentiles::of(times, name).filter(|_| samples >= SAMPLES_MIN);
     percentiles.ok_or_else(|| format!("the sweep has {samples} samples of {name}, but {SAMPLES_MIN} are needed"))
@@ -85,7 +85,7 @@ fn measured(times: &FailoverTimes, name: &str) -> Result<Percentiles, String> {
 
 fn figures_text(times: &FailoverTimes) -> Result<String, String> {
     let line = |(name, _)| {
-        let Percentiles { median, p99 } = measured(times, name)?;
+        let Percentiles { median, p99 } = measured_percentiles(times, name)?;
         Ok(format!("{name} = {{ median = {median:.2}, p99 = {p99:.2} }}\n"))
     };
     let lines = times.counts().map(line).collect::<Result<String, String>>()?;
@@ -93,7 +93,7 @@ fn figures_text(times: &FailoverTimes) -> Result<String, String> {
 }
 
 /// Compares times with the figures in a file. Returns a table, and whether all times are within the tolerance. Much
-/// shorter times fail too, because outdated figures would hide the next regression.
+/// shorter times fail too: if they passed, the outdated figures would stay and hide the next regression.
 pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), String> {
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let figures: BTreeMap<String, Percentiles> =
@@ -103,10 +103,10 @@ pub fn compare(times: &FailoverTimes, file: &Path) -> Result<(String, bool), Str
     }
     let mut table = format!("{:<30}{:>9}{:>11}\n", "in election timeouts", "measured", "committed");
     let mut is_within_tolerance = true;
-    for (name, figure) in &figures {
-        let Percentiles { median, p99 } = measured(times, name)?;
+    for (name, reference) in &figures {
+        let Percentiles { median, p99 } = measured_percentiles(times, name)?;
         for (label, time, figure, tolerance) in
-            [("median", median, figure.median, MEDIAN_TOLERANCE), ("p99", p99, figure.p99, P99_TOLERANCE)]
+            [("median", median, reference.median, MEDIAN_TOLERANCE), ("p99", p99, reference.p99, P99_TOLERANCE)]
         {
             let verdict = match time / figure {
                 factor if factor > tolerance => "  SLOWER",

@@ -13,7 +13,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         Oracle::Etcd => 33.4,
-        // Checked only in seeds that have a load and lose no messages.
+        // Checked only in seeds that put the cluster under load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,
         Oracle::Goodput | Oracle::Memory => 0.7,
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
@@ -23,8 +23,8 @@ fn floor_percent(oracle: Oracle) -> f64 {
     }
 }
 
-/// A table of each oracle's share of seeds, and whether all shares reach their floor. Profiles exercise different
-/// oracles, so each oracle is judged by its highest share in any report.
+/// Returns a table of the share of seeds in which each oracle checked something, and whether all shares reach their
+/// floor. Profiles exercise different oracles, so each oracle is judged by its highest share in any report.
 pub fn table(reports: &[Summary]) -> (String, bool) {
     let mut text = format!("{:<18}{:>16}{:>9}\n", "oracle", "checked in seeds", "floor");
     let mut reaches_all = true;

@@ -1,8 +1,11 @@
 //! `sim`: runs simulated clusters, from seeds or from scenario files, and reports violations.
 //!
-//! Exit codes: 0 as expected; 1 a violation, or a scenario that did not meet its expectation or has a line without
-//! effect; 2 wrong usage or unreadable input; 3 the time limit was reached before all seeds were run, or a history
-//! could not be decided.
+//! Exit codes:
+//! - 0: the result is as expected
+//! - 1: a violation, or a scenario that did not meet its expectation or has a line without effect
+//! - 2: wrong usage or unreadable input
+//! - 3: the time limit was reached before all seeds were run, or the checker could not decide whether a history is
+//!   linearizable
 
 mod check_command;
 mod diagram_command;
@@ -161,8 +164,8 @@ fn main() -> ExitCode {
             EXIT_OK
         }),
         Some(Command::Planted(args)) => {
-            let caught = planted_command::planted(&args, &print);
-            caught.map(|caught| if caught { EXIT_OK } else { EXIT_VIOLATION })
+            let all_passed = planted_command::planted(&args, &print);
+            all_passed.map(|all_passed| if all_passed { EXIT_OK } else { EXIT_VIOLATION })
         }
         Some(Command::List) => {
             print(&list());
@@ -193,6 +196,7 @@ fn json(summary: &Summary) -> String {
     serde_json::to_string(summary).expect("all keys of a summary are strings") + "\n"
 }
 
+/// Reads and parses a scenario file.
 fn read(file: &Path) -> Result<Scenario, String> {
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     text.parse().map_err(|error| format!("{}: {error}", file.display()))
@@ -246,7 +250,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 /// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
-/// Prints the story, or every event followed by the report.
+/// Tells the run in words. If `events` is set, prints every event and then the run's report instead.
 fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {
@@ -271,18 +275,18 @@ fn read_report(file: &Path) -> Result<Summary, String> {
     serde_json::from_str(&text).map_err(|error| format!("{} is not a report of a sweep: {error}", file.display()))
 }
 
-fn reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
+fn read_reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
     files.iter().map(|file| read_report(file)).collect()
 }
 
 fn merge(files: &[PathBuf]) -> Result<u8, String> {
-    let merged = Summary::merge(reports(files)?)?;
+    let merged = Summary::merge(read_reports(files)?)?;
     print(&json(&merged));
     Ok(if merged.violations.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
-    let reports = reports(files)?;
+    let reports = read_reports(files)?;
     let (shares, reaches_floors) = floors::table(&reports);
     print(&shares);
     let missed = report::uncovered(&reports);

@@ -57,15 +57,17 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// The summary of a run. It ends with suggested commands, which select this run by `arguments` (such as `--seed 42`)
-/// after a subcommand, and by `own_arguments` after plain `sim`.
-pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
-    let list = |items: &[CounterGroup], none: &str| {
+/// The summary of a run. It ends with suggested commands. `arguments`, such as `--seed 42`, select this run in a
+/// subcommand like `sim explain`; `run_arguments` select it in `sim` without a subcommand.
+pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, run_arguments: &str) -> String {
+    let list = |items: &[CounterGroup], if_empty: &str| {
         let phrases = items.iter().filter_map(|(counters, singular, plural)| {
             let count = counters.iter().map(|counter| outcome.counters.get(*counter)).sum();
             (count > 0).then(|| counted(count, singular, plural))
         });
-        Some(phrases.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty()).unwrap_or_else(|| none.to_owned())
+        Some(phrases.collect::<Vec<_>>().join(", "))
+            .filter(|list| !list.is_empty())
+            .unwrap_or_else(|| if_empty.to_owned())
     };
     let mut lines = vec![format!(
         "{name}: {} and {}, for {}.{:03} s of simulated time",
@@ -98,7 +100,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last_hint = match outcome.violation {
         Some(_) => (format!("sim shrink {arguments}"), "reduces it to a minimal failing scenario"),
-        None => (format!("sim {own_arguments} -v"), "lists every fault and counter"),
+        None => (format!("sim {run_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
         (format!("sim explain {arguments}"), "tells the run step by step"),

@@ -48,13 +48,13 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     };
     let bench = Bench::new(Tree::new(root, &args.scratch)?, cargo());
     if args.explore {
-        let found = explore(&bench, root, &specs, print);
+        let all_passed = explore(&bench, root, &specs, print);
         bench.clean()?;
-        return found;
+        return all_passed;
     }
     let trials = run(args, &bench, root, &specs);
     if !args.keep {
-        // Restore the copy even after an error.
+        // Remove the last bug from the copy of the source tree, even after an error.
         bench.clean()?;
     }
     let trials = trials?;
@@ -106,8 +106,8 @@ fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-/// The cargo binary that started this program, if there is one; another cargo binary might belong to a different
-/// toolchain.
+/// The cargo binary that started this program, or else `cargo` from the search path. The former is preferred, because
+/// the latter might belong to a different toolchain.
 #[expect(clippy::disallowed_methods, reason = "only this variable identifies the cargo that started us")]
 fn cargo() -> PathBuf {
     std::env::var("CARGO").map_or_else(|_| "cargo".into(), PathBuf::from)

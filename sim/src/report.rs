@@ -1,4 +1,4 @@
-//! Reports: of a single run as text, and of a campaign as text and JSON.
+//! Reports: of a single run as text, and of a campaign (the combined runs of a sweep) as text and JSON.
 
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
@@ -19,7 +19,8 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
     write_header(&mut text, name, scenario).expect("writing to a string cannot fail");
     for (position, line) in scenario.plan.iter().enumerate() {
-        // Every line is listed, even one without effect: the plan holds only explicit lines, no generated workload.
+        // Every line is listed, even one without effect. The list stays short, because the generated workload is not
+        // part of the plan.
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
@@ -126,8 +127,8 @@ pub struct Summary {
     pub operations: u64,
     /// Failed runs, sorted by seed.
     pub violations: Vec<ViolationRecord>,
-    /// Every [`Counter`] by name, `check_ORACLE` for the number of checks by each oracle, and `runs_check_ORACLE` for
-    /// the number of runs in which it checked something.
+    /// Counts by name: every [`Counter`], `sent_KIND` for the messages of each kind, `check_ORACLE` for the checks by
+    /// each oracle, and `runs_check_ORACLE` for the runs in which that oracle checked something.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
     #[serde(default)]
@@ -146,7 +147,7 @@ pub struct Summary {
     /// The share of the time spent in checks, measured on a few runs. Merged reports keep the first known value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checking_share: Option<f64>,
-    /// The digest in hexadecimal. It does not depend on the order of runs.
+    /// The combined digest of all runs, in hexadecimal. It does not depend on the order of runs.
     pub digest: String,
 }
 
@@ -198,7 +199,7 @@ impl Summary {
     /// Adds the report of another chunk of the same shard.
     pub fn append(&mut self, chunk: &Summary) -> Result<(), String> {
         self.wall_s += chunk.wall_s;
-        self.add(chunk)?;
+        self.add_results(chunk)?;
         self.events_per_s = rate(self.events, self.wall_s);
         Ok(())
     }
@@ -208,39 +209,39 @@ impl Summary {
         let mut parts = parts.into_iter();
         let mut whole = parts.next().ok_or("there are no reports to merge")?;
         for part in parts {
-            whole.join(part)?;
+            whole.add_shard(part)?;
         }
-        let (mut shards, of) = parse_shards(&whole.shard)?;
+        let (mut shards, total) = parse_shards(&whole.shard)?;
         shards.sort_unstable();
         if let Some(duplicate) = shards.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("shard {}/{of} is given twice", duplicate[0]));
+            return Err(format!("shard {}/{total} is given twice", duplicate[0]));
         }
-        whole.shard = if shards.len() as u64 == of {
+        whole.shard = if shards.len() as u64 == total {
             "0/1".into()
         } else {
             let names: Vec<String> = shards.iter().map(u64::to_string).collect();
-            format!("{}/{of}", names.join("+"))
+            format!("{}/{total}", names.join("+"))
         };
         whole.violations.sort_by_key(|violation| violation.seed);
         whole.events_per_s = rate(whole.events, whole.wall_s);
         Ok(whole)
     }
 
-    fn join(&mut self, other: Summary) -> Result<(), String> {
+    fn add_shard(&mut self, other: Summary) -> Result<(), String> {
         if self.seeds != other.seeds {
             return Err(format!("seeds {} and {} are different campaigns", self.seeds, other.seeds));
         }
-        let ((mine, of), (theirs, others_of)) = (parse_shards(&self.shard)?, parse_shards(&other.shard)?);
-        if of != others_of {
+        let ((mine, my_total), (theirs, their_total)) = (parse_shards(&self.shard)?, parse_shards(&other.shard)?);
+        if my_total != their_total {
             return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
         }
         let all: Vec<String> = mine.iter().chain(&theirs).map(u64::to_string).collect();
-        self.shard = format!("{}/{of}", all.join("+"));
+        self.shard = format!("{}/{my_total}", all.join("+"));
         self.wall_s = self.wall_s.max(other.wall_s);
-        self.add(&other)
+        self.add_results(&other)
     }
 
-    fn add(&mut self, other: &Summary) -> Result<(), String> {
+    fn add_results(&mut self, other: &Summary) -> Result<(), String> {
         self.clusters += other.clusters;
         self.events += other.events;
         self.operations += other.operations;
@@ -327,6 +328,7 @@ fn parse_digest(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("\"{text}\" is not a digest"))
 }
 
+/// Parses `K+L/M` into the shard indexes K and L, and the total number of shards M.
 fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     let parsed = text.split_once('/').and_then(|(indexes, of)| {
         let indexes: Option<Vec<u64>> = indexes.split('+').map(|index| index.parse().ok()).collect();
@@ -357,7 +359,7 @@ mod tests {
         },
     };
 
-    /// A fake world for tests.
+    /// A runner that returns `fake_outcome` instead of simulating anything.
     struct FakeRunner;
 
     impl Runner for FakeRunner {

@@ -125,7 +125,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         None => generated(args.profile, seed),
     };
     let outcome = run_catching_panics(&mut world::run, &scenario);
-    let (arguments, own_arguments) = match (&args.scenario, args.profile) {
+    let (arguments, run_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
         (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
         (None, profile) => {
@@ -135,7 +135,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     };
     print(&match args.verbose {
         true => report::run(&name, &scenario, &outcome),
-        false => overview(&name, &scenario, &outcome, &arguments, &own_arguments),
+        false => overview(&name, &scenario, &outcome, &arguments, &run_arguments),
     });
     if args.scenario.is_some() {
         let error = expectation_mismatch(&scenario, &outcome);
@@ -161,7 +161,8 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // The share of time spent in checks is measured only after the last seed, so that it uses none of the time limit.
+    // The share of time spent in checks is measured by running a few seeds again. That happens only after the last
+    // seed, so that it uses none of the time limit.
     if complete {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
@@ -204,9 +205,10 @@ impl SweepProgress {
     }
 }
 
-/// Runs a sweep with a progress bar, within its time limit, and saves the failures. Returns false if seeds are left.
+/// Runs a sweep with a progress bar, within its time limit, and saves the failures. Returns the report, and whether all
+/// seeds were run.
 fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) -> Result<(Summary, bool), String> {
-    let began = progress.began.elapsed();
+    let elapsed_before = progress.began.elapsed();
     let campaign = sweep.run(&World::default, &|| progress.should_stop(), &|failed| {
         progress.bar.inc(1);
         if failed {
@@ -214,7 +216,7 @@ fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) 
             progress.bar.println("a seed failed; it is saved when the sweep ends");
         }
     });
-    let seconds = (progress.began.elapsed() - began).as_secs_f64();
+    let seconds = (progress.began.elapsed() - elapsed_before).as_secs_f64();
     for failure in campaign.failures.iter().take(PRINTED_FAILURES_MAX) {
         eprintln!("seed {}: {}", failure.seed, failure.violation);
     }
@@ -242,11 +244,11 @@ fn run_resumable(
     if let Some((_, line)) = lines.next().filter(|(_, line)| *line != header) {
         return Err(format!("{}: written by another sweep or build: {line} is not {header}", file.display()));
     }
-    let mut done = Vec::new();
+    let mut saved_chunks = Vec::new();
     for (number, line) in lines {
         let chunk: Summary = serde_json::from_str(line)
             .map_err(|error| format!("{}: line {}: not a valid chunk report: {error}", file.display(), number + 1))?;
-        done.push(chunk);
+        saved_chunks.push(chunk);
     }
     let mut log = fs::OpenOptions::new().create(true).append(true).open(file).map_err(io_error)?;
     log.set_len(complete_lines.len() as u64).map_err(io_error)?;
@@ -256,9 +258,9 @@ fn run_resumable(
     let mut sum = Summary::new(&Campaign::default(), &sweep.seeds, sweep.shard, 0.0, Vec::new());
     for chunk in sweep.chunks(CHUNK_SEEDS) {
         let blank = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
-        if let Some(known) = done.iter().find(|known| known.seeds == blank.seeds && known.shard == blank.shard) {
-            progress.bar.inc(known.clusters);
-            sum.append(known)?;
+        if let Some(saved) = saved_chunks.iter().find(|it| it.seeds == blank.seeds && it.shard == blank.shard) {
+            progress.bar.inc(saved.clusters);
+            sum.append(saved)?;
             continue;
         }
         let (part, complete) = run_sweep(&chunk, progress, saver)?;
@@ -271,11 +273,11 @@ fn run_resumable(
     Ok((sum, true))
 }
 
-/// The first line of a `--resume` file. It identifies the sweep and, by the digest of its first seed, the version of
-/// the code.
+/// The first line of a `--resume` file. It identifies the sweep. It also identifies the version of the code, by the
+/// digest of the run of the sweep's first seed.
 fn resume_header(sweep: &Sweep) -> String {
     let Sweep { source, seeds, shard, .. } = sweep;
-    let first = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));
+    let first_run = run_catching_panics(&mut world::run, &source.scenario(shard.seed(seeds, 0)));
     let source = match source {
         ScenarioSource::Generated(profile) => profile.name().to_string(),
         ScenarioSource::Fixed(scenario) => format!("scenario {:016x}", xxh3_64(scenario.to_string().as_bytes())),
@@ -284,7 +286,7 @@ fn resume_header(sweep: &Sweep) -> String {
         "source": source,
         "seeds": format!("{}..{}", seeds.start, seeds.end),
         "shard": format!("{}/{}", shard.index, shard.of),
-        "first": format!("{:016x}", first.digest),
+        "first": format!("{:016x}", first_run.digest),
     })
     .to_string()
 }

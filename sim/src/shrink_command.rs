@@ -46,7 +46,7 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     Ok(())
 }
 
-/// Summarizes the reduction and other violations that were found.
+/// Summarizes how far the scenario shrank, and lists the other violations that were found on the way.
 fn describe(shrunk: &Shrunk) -> String {
     let Shrunk { violation, sizes: (before, after), events, runs, is_budget_exhausted, other_violations, .. } = shrunk;
     let mut text = format!(

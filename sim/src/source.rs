@@ -1,4 +1,4 @@
-//! The scenario that a command works on: a file, a seed, or a file with another seed.
+//! The scenario that a command works on: a file, a seed, or a file whose own seed is overridden.
 
 use crate::{profile, read};
 use clap::Args;

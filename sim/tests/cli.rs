@@ -9,6 +9,7 @@ fn sim(folder: &Path, args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).current_dir(folder).args(args).output().expect("the simulator starts")
 }
 
+/// Runs `sim` in `folder`, and asserts that it exits with `code` and prints `expected`. Returns all that it printed.
 fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
     let output = sim(folder, args);
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -33,14 +34,14 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
     check(folder, &["study", "--parts", "outages", "--nodes", "3"], 2, "only applies to the part grid");
     check(folder, &["study", "--parts", "grid", "--tries", "3"], 2, "only applies to the part outages");
-    for without_effect in [
+    for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
         &["explore", "--replay", "a.steps", "--views", "3"],
         &["planted", "--check", "--table", "a.md"],
         &["planted", "--explore", "--keep"],
     ] {
-        check(folder, without_effect, 2, "cannot be used with");
+        check(folder, conflicting_args, 2, "cannot be used with");
     }
     check(folder, &["replay", "absent.ios"], 2, "cannot read absent.ios");
     std::fs::write(folder.join("bad.ios"), "ios-scenario 1\nclutser nodes=3\n").unwrap();
@@ -55,7 +56,7 @@ fn unusable_input_is_refused_with_exit_2() {
 }
 
 #[test]
-fn inapplicable_planted_bug_is_reported_with_its_file() {
+fn bug_that_cannot_be_planted_is_reported_with_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let check = |args: &[&str], code, expected: &str| check(folder, &[&["planted"], args].concat(), code, expected);
@@ -99,8 +100,8 @@ fn a_study_prints_and_writes_its_figures() {
     check(folder, &["study", "--modes", "quick"], 2, "modes are simple, thrifty, delegated, forwarder");
     check(folder, &["study", "--parts", "all"], 2, "parts are grid, outages, followers");
     check(folder, &["study", "--measure", "1ms"], 2, "at least 100ms");
-    let one = ["study", "--parts", "grid", "--nodes", "1", "--measure", "100ms"];
-    check(folder, &[&one[..], &["--csv", "absent/study.csv"]].concat(), 2, "cannot write absent/study.csv");
+    let one_node = ["study", "--parts", "grid", "--nodes", "1", "--measure", "100ms"];
+    check(folder, &[&one_node[..], &["--csv", "absent/study.csv"]].concat(), 2, "cannot write absent/study.csv");
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn times_of_failovers_are_compared_with_figures() {
     let folder = folder.path();
     let json = sim(folder, &["--seeds", "0..1", "--profile", "calm", "--json"]).stdout;
     let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
-    // Histograms in hundredths of an election timeout.
+    // Each histogram maps a time, in hundredths of an election timeout, to its number of samples.
     for (name, histogram) in [
         ("usual", r#"{"100":490,"200":10}"#),
         ("similar", r#"{"110":490,"300":10}"#),
@@ -356,7 +357,7 @@ fn time_limit_exits_with_3() {
 }
 
 #[test]
-fn lists_name_oracles_faults_and_counters() {
+fn list_names_oracles_faults_and_counters_and_show_prints_a_scenario() {
     let folder = tempfile::tempdir().unwrap();
     let text = check(folder.path(), &["list"], 0, "linearizability");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");
@@ -365,7 +366,7 @@ fn lists_name_oracles_faults_and_counters() {
 }
 
 #[test]
-fn check_of_foreign_histories_sets_the_exit_code() {
+fn checking_histories_of_other_systems_sets_the_exit_code() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let log = "INFO  jepsen.util - 0\t:invoke\t:write\t3\nINFO  jepsen.util - 0\t:ok\t:write\t3\n\

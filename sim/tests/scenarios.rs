@@ -1,4 +1,4 @@
-//! Replays every committed scenario. Each must describe its story in a comment and end with the expected outcome. Every
+//! Replays every committed scenario. Each must tell its story in a comment, and its run must end as it expects. Every
 //! line of its plan must have an effect.
 //!
 //! Plan lines are triggered by protocol events, so most code changes do not affect them. But the seed decides which

@@ -41,7 +41,7 @@ pub struct Cluster {
 enum Clients {
     /// The load generator of `ios bench`.
     IosBench(ios::Bench),
-    /// The load generator of this program.
+    /// This program's own load generator.
     Builtin(Target),
 }
 
@@ -114,18 +114,18 @@ impl Target {
 
 async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (format!("n{number}"), free_address(), free_address()));
-    let cluster = members.each_ref().map(|(name, _, peers)| format!("{name}=http://{peers}")).join(",");
-    for (name, clients, peers) in &members {
-        let (clients, peers) = (format!("http://{clients}"), format!("http://{peers}"));
+    let cluster = members.each_ref().map(|(name, _, peer)| format!("{name}=http://{peer}")).join(",");
+    for (name, client, peer) in &members {
+        let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
         let mut command = vec!["etcd", "--name", name, "--data-dir", name, "--log-level", "error"];
-        command.extend(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-        command.extend(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+        command.extend(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
+        command.extend(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
         command.extend(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
         // etcd keeps every version of a key, and by default refuses writes once its database reaches 2 GB.
         command.extend(["--quota-backend-bytes", "8589934592"]);
         servers.start(&command)?;
     }
-    let leader = await_leader(servers, &members.map(|(_, clients, _)| clients)).await?;
+    let leader = await_leader(servers, &members.map(|(_, client, _)| client)).await?;
     let version = version("etcd", "Version: ").await?;
     Ok((format!("etcd {version}"), Target::Etcd(leader)))
 }
@@ -145,11 +145,12 @@ async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<S
 
 async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (number, free_address(), free_address().port(), free_address().port()));
-    let cluster = members.map(|(number, _, peers, election)| format!("server.{number}=127.0.0.1:{peers}:{election}\n"));
+    let server_lines =
+        members.map(|(number, _, peer, election)| format!("server.{number}=127.0.0.1:{peer}:{election}\n"));
     let logging = "log4j.rootLogger=WARN, CONSOLE\nlog4j.appender.CONSOLE=org.apache.log4j.ConsoleAppender\n\
                    log4j.appender.CONSOLE.layout=org.apache.log4j.PatternLayout\n";
     fs::write(servers.path("log4j.properties"), logging)?;
-    for (number, clients, ..) in &members {
+    for (number, client_address, ..) in &members {
         let data = servers.path(&format!("z{number}"));
         fs::create_dir(&data)?;
         fs::write(data.join("myid"), number.to_string())?;
@@ -159,8 +160,8 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
             "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n\
              4lw.commands.whitelist=srvr\ndataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\n{}",
             data.display(),
-            clients.port(),
-            cluster.concat()
+            client_address.port(),
+            server_lines.concat()
         );
         let file = format!("z{number}.cfg");
         fs::write(servers.path(&file), configuration)?;
@@ -169,10 +170,10 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
         servers.start(&["java", "-Xms512m", "-Xmx1g", "-cp", &classpath, main, &file])?;
     }
     let leader = servers.wait_for(async || {
-        for (_, clients, ..) in &members {
-            let reply = zookeeper_status(*clients).await.unwrap_or_default();
+        for (_, client_address, ..) in &members {
+            let reply = zookeeper_status(*client_address).await.unwrap_or_default();
             if reply.contains("Mode: leader") {
-                return Some((*clients, reply));
+                return Some((*client_address, reply));
             }
         }
         None

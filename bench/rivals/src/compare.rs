@@ -96,13 +96,13 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
                 Command::new("sync").arg("--file-system").arg(&options.data).status().await?;
                 let title = cluster.title.clone();
                 let length = Duration::from_secs(options.seconds);
-                let (metrics, written_bytes) =
+                let (metrics, bytes_per_second) =
                     tokio::join!(cluster.measure(*load, length), disk.bytes_written_per_second(length));
                 match metrics {
                     Ok(metrics) => {
                         eprintln!("{load}, round {round}: {title}: {:.0} operations/s", metrics.per_second);
                         // Disk writes during a read load are not caused by the reads, so they are not reported.
-                        let written_bytes = written_bytes
+                        let written_bytes = bytes_per_second
                             .filter(|_| load.kind == RequestKind::Put)
                             .map(|bytes| bytes / metrics.per_second);
                         runs.push(Run { load: *load, round, system: title, metrics, written_bytes });

@@ -1,14 +1,14 @@
 //! Measures the bytes written to a disk.
 //!
 //! This uses the disk's counters, not the kernel's per-process counters. The latter overcount: if a file was first
-//! written in large chunks, they count a whole chunk whenever a few bytes are changed and synced.
+//! written in large chunks, they count a whole chunk whenever a few bytes of it are changed and synced.
 
 use crate::{BoxError, load::WARM_UP};
 use rustix::fs::{major, minor};
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 use tokio::time::sleep;
 
-/// The unit of a disk's counters in bytes, whatever its real sector size.
+/// A disk's counters count sectors of this many bytes, whatever the disk's real sector size.
 const SECTOR_SIZE: f64 = 512.0;
 
 /// The disk or partition that holds a directory.

@@ -57,8 +57,8 @@ struct ResponseHeader {
 
 /// Whether the member at this address is the leader.
 pub async fn is_leader(member: SocketAddr) -> Result<bool, BoxError> {
-    let mut member = Grpc::new(connect(member).await?);
-    let status: StatusResponse = call(&mut member, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
+    let mut grpc = Grpc::new(connect(member).await?);
+    let status: StatusResponse = call(&mut grpc, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
     Ok(status.header.is_some_and(|header| header.member == status.leader))
 }
 
@@ -79,30 +79,30 @@ async fn connect(member: SocketAddr) -> Result<Channel, BoxError> {
     Ok(Endpoint::from_shared(format!("http://{member}"))?.tcp_nodelay(true).connect().await?)
 }
 
-async fn run_client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
+async fn run_client(mut grpc: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
     loop {
         let started_at = Instant::now();
         let Some(key) = meter.next_key(started_at) else { return Ok(()) };
         let key = format!("bench/{key:010}").into_bytes();
         if kind == RequestKind::Get {
-            let found: RangeResponse = call(&mut member, "/etcdserverpb.KV/Range", RangeRequest { key }).await?;
+            let found: RangeResponse = call(&mut grpc, "/etcdserverpb.KV/Range", RangeRequest { key }).await?;
             if found.count != 1 {
                 return Err("etcd has lost a key".into());
             }
         } else {
             let request = PutRequest { key, value: VALUE.to_vec() };
-            let _: PutResponse = call(&mut member, "/etcdserverpb.KV/Put", request).await?;
+            let _: PutResponse = call(&mut grpc, "/etcdserverpb.KV/Put", request).await?;
         }
         meter.record_answer(started_at, Instant::now());
     }
 }
 
-async fn call<Q, A>(member: &mut Grpc<Channel>, method: &'static str, request: Q) -> Result<A, BoxError>
+async fn call<Q, A>(grpc: &mut Grpc<Channel>, method: &'static str, request: Q) -> Result<A, BoxError>
 where
     Q: Message + 'static,
     A: Message + Default + 'static,
 {
-    member.ready().await?;
+    grpc.ready().await?;
     let codec = ProstCodec::<Q, A>::default();
-    Ok(member.unary(Request::new(request), PathAndQuery::from_static(method), codec).await?.into_inner())
+    Ok(grpc.unary(Request::new(request), PathAndQuery::from_static(method), codec).await?.into_inner())
 }

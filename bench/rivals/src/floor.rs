@@ -1,11 +1,11 @@
 //! The "floor", a baseline for the comparison: three processes that copy and sync every write, and do nothing else.
 //!
 //! There is no consensus: no elections, no checks, no state and no recovery. Every system that replicates to three
-//! disks on this machine has to do at least this much, so the gap between a system's results and the floor's shows its
-//! overhead.
+//! disks on this machine has to do at least this much, so the gap between a system's results and the floor's shows that
+//! system's overhead.
 //!
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends it to both followers, writes
-//! and syncs its own log, waits until one follower has done the same, and answers.
+//! and syncs its own log, waits until one follower has synced the batch too, and answers.
 
 use crate::BoxError;
 use rustix::{
@@ -24,12 +24,12 @@ use std::{
 pub const REQUEST_SIZE: usize = 88;
 /// The size of an answer in bytes. An answer repeats the start of its request.
 pub const ANSWER_SIZE: usize = 16;
-/// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update its length.
-/// Writing wraps around at the end.
+/// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update the file's
+/// length. Writing wraps around at the end.
 const LOG_SIZE: u64 = 64 << 20;
 /// Maximum number of requests read from one connection at once.
-const READ_BATCH_MAX: usize = 64;
-/// The epoll token of the listener. All other tokens are client numbers.
+const REQUESTS_PER_READ_MAX: usize = 64;
+/// The epoll token of the listener. All other tokens are indexes into [`Clients::streams`].
 const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// Runs a follower, which logs and acknowledges the leader's batches. After the leader disconnects, another leader
@@ -105,10 +105,10 @@ fn wait_for_any_ack(followers: &mut [Follower]) -> Result<(), BoxError> {
     let mut poll_fds: Vec<PollFd<'_>> =
         followers.iter().map(|follower| PollFd::new(&follower.stream, PollFlags::IN)).collect();
     poll(&mut poll_fds, None)?;
-    let ready: Vec<bool> = poll_fds.iter().map(|follower| !follower.revents().is_empty()).collect();
+    let ready: Vec<bool> = poll_fds.iter().map(|poll_fd| !poll_fd.revents().is_empty()).collect();
     for (follower, _) in followers.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
-        let mut acknowledged = [0; 64];
-        match follower.stream.read(&mut acknowledged)? {
+        let mut acks = [0; 64];
+        match follower.stream.read(&mut acks)? {
             0 => return Err("a follower has disconnected".into()),
             count => follower.unacked_batches -= count,
         }
@@ -140,7 +140,7 @@ impl Clients {
             events: Vec::with_capacity(1024),
             senders: Vec::new(),
             answers: Vec::new(),
-            buffer: vec![0; READ_BATCH_MAX * REQUEST_SIZE],
+            buffer: vec![0; REQUESTS_PER_READ_MAX * REQUEST_SIZE],
         })
     }
 
@@ -149,22 +149,22 @@ impl Clients {
         self.senders.clear();
         epoll::wait(&self.epoll, spare_capacity(&mut self.events), None)?;
         for event in self.events.drain(..) {
-            let number = event.data.u64();
-            if number == LISTENER_TOKEN {
+            let token = event.data.u64();
+            if token == LISTENER_TOKEN {
                 let (stream, _) = self.listener.accept()?;
                 stream.set_nodelay(true)?;
-                let token = epoll::EventData::new_u64(self.streams.len() as u64);
-                epoll::add(&self.epoll, &stream, token, epoll::EventFlags::IN)?;
+                let new_token = epoll::EventData::new_u64(self.streams.len() as u64);
+                epoll::add(&self.epoll, &stream, new_token, epoll::EventFlags::IN)?;
                 self.streams.push(Some(stream));
                 continue;
             }
-            let slot = &mut self.streams[number as usize];
+            let slot = &mut self.streams[token as usize];
             let stream = slot.as_mut().expect("a closed connection has no events");
             match read_requests(stream, &mut self.buffer) {
                 Ok([]) | Err(_) => *slot = None,
                 Ok(requests) => {
                     batch.extend_from_slice(requests);
-                    self.senders.push((number as usize, requests.len()));
+                    self.senders.push((token as usize, requests.len()));
                 }
             }
         }

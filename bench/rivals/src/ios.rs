@@ -24,11 +24,10 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
     let example = run_ios(&program, &["config", "example", "--preset", preset]).await?;
     let mut configuration = example.split("[[member]]").next().unwrap_or_default().to_owned();
     let members = [0, 1, 2].map(|id| (id, free_address(), free_address()));
-    for (id, clients, etcd) in members {
-        let peers = free_address();
-        configuration.push_str(&format!(
-            "[[member]]\nid = {id}\npeer = \"{peers}\"\nclient = \"{clients}\"\netcd = \"{etcd}\"\n"
-        ));
+    for (id, client, etcd) in members {
+        let peer = free_address();
+        configuration
+            .push_str(&format!("[[member]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\netcd = \"{etcd}\"\n"));
     }
     fs::write(servers.path("ios.toml"), configuration)?;
     for (id, ..) in members {
@@ -36,7 +35,7 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
         let identity = ["--id", &id, "--data", &data, "--config", "ios.toml"];
         servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
     }
-    let endpoints = members.map(|(_, clients, _)| clients.to_string()).join(",");
+    let endpoints = members.map(|(_, client, _)| client.to_string()).join(",");
     let bench = Bench { program, endpoints, etcd: members.map(|(.., etcd)| etcd) };
     let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
     servers.wait_for(async || run_ios(&bench.program, &first_put).await.ok()).await?;
@@ -46,25 +45,27 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
 impl Bench {
     /// Measures one load.
     pub async fn run(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
-        let reads = if load.kind == RequestKind::Get { "100" } else { "0" };
+        let read_percent = if load.kind == RequestKind::Get { "100" } else { "0" };
         let [clients, connections] = [load.clients, load.connections].map(|number| number.to_string());
         let (seconds, warm_up) = (length.as_secs().to_string(), format!("{}s", WARM_UP.as_secs()));
-        let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", reads];
+        let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", read_percent];
         command.extend(["--clients", &clients, "--connections", &connections]);
         command.extend(["--seconds", &seconds, "--warm-up", &warm_up]);
-        let run: Value = serde_json::from_str(&run_ios(&self.program, &command).await?)?;
-        let failed = run["not_done"].as_u64().unwrap_or(0) + run["unknown"].as_u64().unwrap_or(0);
+        let report: Value = serde_json::from_str(&run_ios(&self.program, &command).await?)?;
+        let failed = report["not_done"].as_u64().unwrap_or(0) + report["unknown"].as_u64().unwrap_or(0);
         if failed > 0 {
-            return Err(format!("{failed} requests failed: {} {}", run["not_done_last"], run["unknown_last"]).into());
+            return Err(
+                format!("{failed} requests failed: {} {}", report["not_done_last"], report["unknown_last"]).into()
+            );
         }
-        let latencies = &run["latency"][usize::from(load.kind == RequestKind::Get)];
+        let latencies = &report["latency"][usize::from(load.kind == RequestKind::Get)];
         let number = |value: &Value| value.as_f64().ok_or("the report of `ios bench` lacks a metric");
         Ok(Metrics {
-            per_second: number(&run["per_second"])?,
+            per_second: number(&report["per_second"])?,
             p50_us: number(&latencies["p50_ns"])? / 1000.0,
             p99_us: number(&latencies["p99_ns"])? / 1000.0,
-            servers_cpu_us: number(&run["servers_us_per_request"])?,
-            client_cpu_us: number(&run["client_us_per_request"])?,
+            servers_cpu_us: number(&report["servers_us_per_request"])?,
+            client_cpu_us: number(&report["client_us_per_request"])?,
         })
     }
 }

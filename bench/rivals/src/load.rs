@@ -93,7 +93,7 @@ pub struct Metrics {
     pub client_cpu_us: f64,
 }
 
-/// The state that all clients of a run share.
+/// Hands out keys and records answers. All clients of a run share it.
 #[derive(Clone)]
 pub struct Meter(Arc<Mutex<MeterState>>);
 
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_counts_requests_by_start_and_throughput_by_end() {
+    fn latency_uses_the_request_time_and_throughput_the_answer_time() {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
         let meter = Meter::new(0..1, at(100), Duration::from_millis(100));

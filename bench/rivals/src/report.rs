@@ -27,8 +27,8 @@ const COLUMNS: [Column; 6] = [
     ("load generator's time", " us", |run| run.metrics.client_cpu_us),
 ];
 
-/// A Markdown table with a row for each system and load. In brackets, each value is given as a multiple of the first
-/// system's.
+/// A Markdown table with a row for each system and load. Each value is followed, in parentheses, by its ratio to the
+/// first system's value.
 pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
     let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
     let mut text = format!("| load | system | {headings} |\n|{}\n", " --- |".repeat(2 + COLUMNS.len()));
@@ -44,17 +44,17 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
             }
             let cells = COLUMNS.map(|(_, unit, metric)| {
                 let values: Vec<f64> =
-                    system_runs.iter().map(|run| metric(run)).filter(|metric| metric.is_finite()).collect();
+                    system_runs.iter().map(|run| metric(run)).filter(|value| value.is_finite()).collect();
                 if values.is_empty() {
                     return "-".to_owned();
                 }
                 let value = format!("{}{unit}", format_rounded(median(values), 3));
-                // Ratios are computed per round, so that both systems ran under the same conditions.
-                let pairs = system_runs.iter().filter_map(|run| {
+                // Ratios are computed per round, because within a round both systems ran under the same conditions.
+                let round_ratios = system_runs.iter().filter_map(|run| {
                     let other = reference.iter().find(|other| other.round == run.round)?;
                     Some(metric(run) / metric(other))
                 });
-                let ratios: Vec<f64> = pairs.filter(|ratio| ratio.is_finite()).collect();
+                let ratios: Vec<f64> = round_ratios.filter(|ratio| ratio.is_finite()).collect();
                 if system == &systems[0] || ratios.is_empty() {
                     value
                 } else {
@@ -114,13 +114,13 @@ fn fields(run: &Run) -> Value {
     })
 }
 
-/// The median, or the mean of the two middle values.
+/// The median. For an even number of values, it is the mean of the two middle ones.
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }
 
-/// Formats a number with this many significant digits. All digits before the point are kept, and grouped in thousands.
+/// Formats a number with `digits` significant digits. All digits before the point are kept, and grouped in thousands.
 fn format_rounded(number: f64, digits: i32) -> String {
     let integer_digits = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
     let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);

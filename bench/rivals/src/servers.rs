@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep};
 
 /// Timeout for a system to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a graceful exit. A profiling build (see `deploy/build`) writes no profile if it is killed.
+/// Timeout for a graceful exit. That is tried first, because a profiling build (see `deploy/build`) writes no profile
+/// if it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks whether a system is ready, or has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +44,7 @@ impl Servers {
     /// Starts a process. Its output goes to a file.
     pub fn start(&mut self, command: &[&str]) -> Result<(), BoxError> {
         let log = File::create(self.log_path(self.processes.len()))?;
-        // If this process is killed, its children are killed too.
+        // `setpriv` makes the kernel kill the child if this program is killed.
         let mut child_command = Command::new("setpriv");
         child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
         child_command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -80,7 +81,7 @@ impl Servers {
         }
     }
 
-    /// Processor time of all processes so far, user and system, in microseconds.
+    /// Processor time of all processes so far, in user and kernel mode, in microseconds.
     pub fn cpu_time_us(&self) -> Result<u64, BoxError> {
         self.processes.iter().map(|process| cpu_time_us(&process.id().to_string())).sum()
     }

@@ -16,7 +16,7 @@ use tokio::{
 
 /// The protocol of a store.
 pub trait Protocol: Send + Sync {
-    /// Bytes to send before the first request. The store answers them.
+    /// Bytes to send before the first request, if any. The store answers them with one length-prefixed frame.
     fn handshake(&self) -> Vec<u8> {
         Vec::new()
     }
@@ -146,7 +146,7 @@ mod opcode {
 const SESSION_TIMEOUT_MS: i32 = 20_000;
 
 impl ZooKeeper {
-    /// Appends a request. Its id (`xid`) is always 1: answers come in order, so they need no id to be matched.
+    /// Appends a request. Its id (`xid`) is always 1: answers come in order, so matching them needs no id.
     fn request(operation: i32, payload: &[&[u8]], out: &mut Vec<u8>) {
         let length = 8 + payload.iter().map(|part| part.len()).sum::<usize>();
         out.extend((length as i32).to_be_bytes());

@@ -17,7 +17,8 @@ pub const FENCED_KEY: &[u8] = b"guarded";
 pub const LEASED_PREFIX: &[u8] = b"lease/";
 /// The key to which bursts of large values are written.
 pub const BURST_KEY: &[u8] = b"burst";
-/// The longest allowed delay between the end of a lease's TTL and its deletion, excluding the duration of faults.
+/// The longest allowed delay between the end of a lease's TTL and the deletion of its keys, excluding the duration of
+/// faults.
 const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 
 /// An interval in which one client held the lock.
@@ -58,7 +59,7 @@ pub struct LockAndLeaseRecords {
 pub struct WatchedChanges {
     /// All changes, in order.
     pub changes: Vec<Change>,
-    /// The earliest arrival time of each change.
+    /// For each change, when it first arrived at any watch.
     pub arrival_times: Vec<Time>,
 }
 
@@ -109,9 +110,9 @@ impl LockAndLeaseRecords {
             }
             if next.from < until && !has_clock_fault(fault_windows, pair[0].from.min(next.from), until) {
                 let overlap = until.since(next.from);
-                let next = next.token;
+                let next_token = next.token;
                 return Err(format!(
-                    "the lock with the token {next} was held {overlap} before the one with {token} ended"
+                    "the lock with the token {next_token} was held {overlap} before the one with {token} ended"
                 ));
             }
         }
@@ -182,14 +183,14 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
 
 /// Collects the changes that the recorded history omits: those to the keys of locks, leases and bursts.
 pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
-    let (mut left_out, mut keys) = (LeftOut::default(), BTreeSet::new());
+    let (mut left_out, mut existing_keys) = (LeftOut::default(), BTreeSet::new());
     let is_left_out = |change: &&Change| {
         [FENCED_KEY, BURST_KEY].contains(&&change.key[..])
             || [LOCK_PREFIX, LEASED_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
     };
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();
-        let existed = if exists { !keys.insert(&change.key) } else { keys.remove(&change.key) };
+        let existed = if exists { !existing_keys.insert(&change.key) } else { existing_keys.remove(&change.key) };
         // Subtract 1, because an empty store is at revision 1 but a history begins at revision 0.
         left_out.add(change.revision.0 - 1, existed, exists);
     }

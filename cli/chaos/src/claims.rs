@@ -2,7 +2,7 @@
 //!
 //! The holder of the lock writes with its fencing token. Some writes are sent after the lock was released, as if they
 //! had been delayed. Leases are refreshed a few times, and then left to expire. All clients record what they relied on;
-//! [`super::claim_rules`] compares that with the changes that the watches received.
+//! [`super::claim_rules`] compares those records with the changes that the watches received.
 
 use crate::claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold};
 use iosdb::exit::CommandError;
@@ -87,13 +87,13 @@ impl LockAndLeaseClients {
             merged.merge(records.map_err(|error| format!("a client with a lock or a lease has failed: {error}"))?);
         }
         if !is_aborted {
-            await_cleanup(&self.endpoints)?;
+            await_locks_and_leases_ended(&self.endpoints)?;
         }
         Ok(merged)
     }
 }
 
-fn await_cleanup(endpoints: &[String]) -> Result<(), String> {
+fn await_locks_and_leases_ended(endpoints: &[String]) -> Result<(), String> {
     let store = Store::new(endpoints, TIMEOUT.into()).map_err(|error| error.to_string())?;
     let (_stop_sender, stop_signal) = channel::<()>();
     let mut clock = Clock::default();
@@ -129,7 +129,7 @@ fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, Store
 }
 
 impl LockOrLeaseClient {
-    /// Waits for a random time. Returns false if the client must stop.
+    /// Waits for a random time between `min` and `max`. Returns false if the client must stop.
     fn sleep_between(&mut self, min: Span, max: Span) -> bool {
         let now = self.clock.now();
         let length = Span(self.rng.random_range(min.0..=max.0));
@@ -196,20 +196,20 @@ impl LockOrLeaseClient {
     }
 
     fn use_leases(mut self) -> Result<LockAndLeaseRecords, StoreError> {
-        let mut count = 0;
+        let mut lease_number = 0;
         while self.sleep_between(Span::ZERO, Span::millis(300)) {
-            count += 1;
+            lease_number += 1;
             let ttl = Span::millis(self.rng.random_range(300..2000));
-            let granted = self.clock.now();
+            let grant_sent_at = self.clock.now();
             let Some(lease) = ignore_transient(self.store.grant(ttl.into()))? else { continue };
-            let keys =
-                [1, 2].map(|part| [LEASED_PREFIX, format!("{}/{count}/{part}", self.number).as_bytes()].concat());
+            let keys = [1, 2]
+                .map(|part| [LEASED_PREFIX, format!("{}/{lease_number}/{part}", self.number).as_bytes()].concat());
             let put =
                 keys.iter().fold(Transaction::new(), |put, key| put.then(Operation::put_with_lease(key, b"", lease)));
             let mut lease_use = LeaseUse {
                 keys: keys.to_vec(),
                 ttl,
-                refresh_sent_at: granted,
+                refresh_sent_at: grant_sent_at,
                 refresh_answered_at: None,
                 revoked_at: None,
                 found_expired_at: None,

@@ -2,7 +2,7 @@
 //!
 //! The leader determines log time, so the member whose clock will jump is first made the leader.
 //! After a jump forward, either log time jumps too, or the leader steps down at once. It steps down if the jump makes
-//! the other members or its disk appear to have been silent for too long. After a jump back, log time stops for a
+//! its disk or the other members appear to have been silent for too long. After a jump back, log time stops for a
 //! while, because a node never lets its own time go back.
 
 use crate::{
@@ -25,7 +25,7 @@ use std::{
 const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
 const LIBRARY: &str = "libfaketimeMT.so.1";
-/// Smallest and largest jump in seconds: from far shorter than a client session's lifetime to longer than it.
+/// Smallest and largest jump in seconds. One is far below a client session's lifetime, the other above it.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
 const JUMP_COUNT: usize = 3;
 /// Timeout for a transfer of leadership.
@@ -54,7 +54,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     for _ in 0..JUMP_COUNT {
         // After the previous jump the member may have stepped down.
         let is_leader = make_leader(cluster, id)?;
-        let (before, step_downs) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
+        let (before, step_downs_before) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
@@ -63,7 +63,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         cluster.wait_between(JUMP_INTERVAL.0, JUMP_INTERVAL.1)?;
         let after = (cluster.now(), log_time(cluster, id));
         observed_jumps +=
-            u64::from(is_leader && (is_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs));
+            u64::from(is_leader && (is_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs_before));
     }
     cluster.await_recovery()?;
     cluster.stop(id)?;
@@ -87,7 +87,7 @@ fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64)
     }
 }
 
-/// The number of times that the member stepped down because others, or its disk, seemed to be silent for too long.
+/// The number of times that the member stepped down because its disk or other members seemed silent for too long.
 fn count_step_downs(cluster: &TestCluster, id: u8) -> usize {
     let log = cluster.members.get(id).log();
     let is_step_down =
@@ -123,9 +123,9 @@ fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
 
 fn find_library() -> Option<PathBuf> {
     let folders = LIBRARY_DIRS.iter().flat_map(|folder| match folder.split_once('*') {
-        Some((before, after)) => {
-            let architectures = fs::read_dir(before).into_iter().flatten().flatten();
-            let inside = |architecture: fs::DirEntry| architecture.path().join(after.trim_start_matches('/'));
+        Some((parent, subfolder)) => {
+            let architectures = fs::read_dir(parent).into_iter().flatten().flatten();
+            let inside = |architecture: fs::DirEntry| architecture.path().join(subfolder.trim_start_matches('/'));
             architectures.map(inside).collect()
         }
         None => vec![PathBuf::from(folder)],
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_differs_from_elapsed_time() {
+    fn a_jump_is_told_apart_from_normally_elapsed_time() {
         let at = |real: u64, log: u64| (Time(real * 1_000_000_000), Some(Time(log * 1_000_000_000)));
         assert!(is_jump(at(10, 5), at(11, 66), 60));
         assert!(!is_jump(at(10, 5), at(11, 6), 60), "an ordinary second");

@@ -15,9 +15,9 @@ use std::{fs, path::Path};
 
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
-/// Timeout for a member to refuse a wrong directory, or to report a damaged one.
+/// Timeout for a member to exit because its directory is wrong, or to report that its directory is damaged.
 const REFUSAL_TIMEOUT: Span = Span::secs(20);
-/// The log message of a member with missing records.
+/// What a member writes to its process log when records are missing from its disk.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
 /// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
@@ -85,7 +85,8 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     }
 }
 
-/// Starts a damaged member. It must serve again, and report missing records in its process log.
+/// Starts a damaged member. It must serve again. If `ios fsck` finds damage in the replicated log, the member must also
+/// report missing records in its process log.
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     let is_log_damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
@@ -131,8 +132,8 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("n{id}: {reason}"))
 }
 
-/// Starts a member without its directory, with an empty one, and with a newly formatted one. The member must exit with
-/// an error in all three cases. Afterwards its directory is restored.
+/// Starts a member three times: without its directory, with an empty one, and with a newly formatted one. The member
+/// must exit with an error each time. Afterwards its directory is restored.
 pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
@@ -155,7 +156,8 @@ fn expect_usage_error(cluster: &mut TestCluster, id: u8, expected_text: &str) ->
     expect_exit(cluster, id, Exit::Usage, expected_text).map(drop)
 }
 
-/// Starts a member, and expects it to exit because the others refuse its disk. Returns its last log line.
+/// Starts a member, and expects it to exit because the others refuse its disk. Returns the last line of its process
+/// log.
 fn expect_refusal(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<String, RunError> {
     expect_exit(cluster, id, Exit::Disk, expected_text)
 }

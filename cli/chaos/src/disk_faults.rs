@@ -28,8 +28,9 @@ const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
 const DISK_FULL_MESSAGE: &str = "disk is full";
-/// The delay added to each sync of a stuck disk, and the shortest and longest duration of the fault.
+/// The delay added to each sync of a stuck disk.
 const SYNC_DELAY: Span = Span::millis(1200);
+/// Shortest and longest time that a disk is stuck.
 const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
 /// Timeout for a member under load to hit the injected error and stop.
 const EXIT_TIMEOUT: Span = Span::secs(20);
@@ -67,7 +68,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let original = cluster.members.get(id).data.clone();
     let mount_point = cluster.members.root().join(format!("n{id}-small"));
-    // Twice the free space, because the member's log keeps growing until the member has stopped.
+    // Twice `FREE_BYTES`, because the member's log keeps growing until the member has stopped.
     let disk = match SmallDisk::mount(&mount_point, directory_size(&original)? + 2 * FREE_BYTES) {
         Ok(disk) => disk,
         Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
@@ -167,7 +168,7 @@ impl Strace {
     fn terminate(&mut self) {
         if !self.has_exited() {
             let pid = rustix::process::Pid::from_child(&self.child);
-            // SIGTERM makes strace detach cleanly. An error means that it has already ended.
+            // SIGTERM makes strace detach cleanly. An error means that strace has already ended.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             let _ = self.child.wait();
         }
@@ -181,7 +182,7 @@ impl Drop for Strace {
 }
 
 /// Each entry is a system call, the error injected into it, and an optional message. If there is a message, the member
-/// must log it and stop. The other errors may be temporary, so the member must wait until they clear.
+/// must log it and stop. An error without a message may be temporary, so the member must wait until it clears.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),
@@ -191,7 +192,7 @@ const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
 /// Shortest and longest duration of a temporary error.
 const TRANSIENT_ERROR_DURATION: (Span, Span) = (Span::millis(200), Span::millis(2000));
 
-/// Makes system calls of a member fail. After an input/output error the member must stop, and work again after a
+/// Makes system calls of a member fail. After an input/output error the member must stop, and must work again after a
 /// restart. It must survive all other errors.
 pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();

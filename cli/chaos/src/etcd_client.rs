@@ -21,7 +21,7 @@ use iosdb_net::clock::Clock;
 use iosdb_store::Keys;
 use std::{collections::VecDeque, time::Duration};
 
-/// As a key, the first possible key. As the end of a range, no upper bound.
+/// As the start of a range, this is the first possible key. As the end of a range, it means no upper bound.
 const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
 /// The timeout for connecting to one member, and for the first read there.
 const CONNECT_TIMEOUT: Span = Span::millis(500);
@@ -52,7 +52,7 @@ impl FailoverClient {
             return Outcome::Unknown;
         };
         self.connection = Some(connection);
-        let revision = changes(header.unwrap_or_default().revision);
+        let revision = to_change_count(header.unwrap_or_default().revision);
         let answers = verbs.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
         Outcome::Done { revision: Some(revision), answers: answers.collect() }
     }
@@ -129,8 +129,13 @@ fn request(verb: &Verb, serializable: bool) -> Request {
                 Keys::Between(_, end) => Bytes::copy_from_slice(end),
                 _ => UNBOUNDED,
             };
-            let first = range(&prefix.max(from).0);
-            Request::RequestRange(RangeRequest { range_end, limit: i64::from(*limit), keys_only: *keys_only, ..first })
+            let from_first_key = range(&prefix.max(from).0);
+            Request::RequestRange(RangeRequest {
+                range_end,
+                limit: i64::from(*limit),
+                keys_only: *keys_only,
+                ..from_first_key
+            })
         }
         Verb::Put { key, value } => put(key, value),
         Verb::Delete { key } => {
@@ -156,8 +161,9 @@ fn request(verb: &Verb, serializable: bool) -> Request {
 }
 
 /// Translates a response. If the response does not fit the verb, the answer is an error, which the checker rejects.
+/// `revision` has already been converted by [`to_change_count`].
 fn answer(verb: &Verb, revision: u64, response: &Response) -> Answer {
-    let modified = |range: &RangeResponse| range.kvs.first().map(|pair| changes(pair.mod_revision));
+    let modified = |range: &RangeResponse| range.kvs.first().map(|pair| to_change_count(pair.mod_revision));
     let mismatch = || Answer::Error(format!("the response does not fit the request: {response:?}"));
     match (verb, response) {
         (Verb::Get { .. }, Response::ResponseRange(range)) => match range.kvs.first() {
@@ -186,11 +192,11 @@ fn answer(verb: &Verb, revision: u64, response: &Response) -> Answer {
 }
 
 fn metadata(pair: &KeyValue) -> Metadata {
-    let (created, modified) = (changes(pair.create_revision), changes(pair.mod_revision));
+    let (created, modified) = (to_change_count(pair.create_revision), to_change_count(pair.mod_revision));
     Metadata { created, modified, version: pair.version.cast_unsigned() }
 }
 
 /// Converts a revision to the number of changes up to it, which is what a history records.
-fn changes(revision: i64) -> u64 {
+fn to_change_count(revision: i64) -> u64 {
     change_count(Revision(revision.cast_unsigned()))
 }

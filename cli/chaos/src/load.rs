@@ -1,8 +1,8 @@
 //! The load: clients that send random operations on a few keys, and record every call and result in a history.
 //!
 //! The histories of all clients are merged and checked for linearizability by the simulator's checker. Every twentieth
-//! operation of a client puts a new key that is never written again; if that put was acknowledged, the key must
-//! exist at the end. Every second client uses etcd's protocol instead of the native one, on the same keys.
+//! operation of a client puts a new key that is never written again (a write-once key); if that put was acknowledged,
+//! the key must exist at the end. Every second client uses etcd's protocol instead of the native one, on the same keys.
 
 use crate::{
     arguments::ChaosOptions,
@@ -88,7 +88,7 @@ pub struct Load {
 #[derive(Debug)]
 struct ClientRecord {
     history: History,
-    /// Acknowledged keys that do not exist at the end.
+    /// Write-once keys whose put was acknowledged, but which do not exist at the end.
     lost_keys: Vec<String>,
     /// The keys that were put exactly once, by an acknowledged write.
     write_once_keys: Vec<String>,
@@ -97,13 +97,13 @@ struct ClientRecord {
 /// The results of all clients together.
 #[derive(Debug)]
 pub struct Observations {
-    /// The merged history, with the effects of the lock and lease clients removed. All clients use the same clock.
+    /// The merged history, without the effects of locks, leases and bursts. All clients use the same clock.
     pub history: History,
-    /// Acknowledged keys that do not exist at the end.
+    /// Write-once keys whose put was acknowledged, but which do not exist at the end.
     pub lost_keys: Vec<String>,
-    /// The number of acknowledged keys that must exist.
+    /// The number of write-once keys whose put was acknowledged. They must all exist at the end.
     pub write_once_keys: usize,
-    /// Operations by outcome, without the final check of the keys.
+    /// Operations by outcome, excluding the reads of the final check of the keys.
     pub counts: OutcomeCounts,
     /// The longest time without an answer, and the time when it ended.
     pub longest_gap: (Span, Time),
@@ -145,12 +145,12 @@ impl Load {
 
     /// Whether a client thread has ended early.
     pub fn has_ended(&self) -> bool {
-        let claims_ended = self.extra_clients.as_ref().is_some_and(|(claims, _)| claims.has_ended());
-        claims_ended || self.threads.iter().any(JoinHandle::is_finished)
+        let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_ended());
+        has_extra_client_ended || self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Stops the load, checks that all acknowledged keys exist, and returns the results. All faults must have ended.
-    /// If `is_aborted` is set, the keys are not checked.
+    /// Stops the load, checks that the keys of all acknowledged write-once puts exist, and returns the results. All
+    /// faults must have ended. If `is_aborted` is set, the keys are not checked.
     pub fn finish(&mut self, is_aborted: bool) -> Result<Observations, CommandError> {
         self.shared.is_aborted.store(is_aborted, Ordering::Release);
         let counts = self.counts();
@@ -164,8 +164,8 @@ impl Load {
             lost_keys.extend(record.lost_keys);
             write_once_keys.extend(record.write_once_keys);
         }
-        let (claims, watchers) = self.extra_clients.take().expect("the load finishes once");
-        let locks_and_leases = claims.finish(is_aborted);
+        let (lock_and_lease_clients, watchers) = self.extra_clients.take().expect("the load finishes once");
+        let locks_and_leases = lock_and_lease_clients.finish(is_aborted);
         let watched = watchers.finish(&write_once_keys, is_aborted);
         let left_out = watched.as_ref().map(|seen| changes_outside_history(&seen.changes)).unwrap_or_default();
         let history = History::merge(histories, &left_out);
@@ -213,6 +213,7 @@ enum Client {
 /// One client with its own history.
 struct Worker {
     number: u64,
+    /// The number of workers in the run.
     clients: u64,
     client: Client,
     clock: Clock,

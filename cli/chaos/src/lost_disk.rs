@@ -15,7 +15,7 @@ use iosdb_server::Directory;
 use std::fs;
 
 /// Shortest and longest time that the member is down. It cannot return at once: the others refuse its new disk
-/// until one heartbeat interval after they lost their link to it.
+/// until one heartbeat interval after they lost their link to the member.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
@@ -45,8 +45,8 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// disk.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
     let (mut agreed, mut exit_error) = (None, None);
-    let disk = if lost.is_some() { "a new disk" } else { "one disk" };
-    cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
+    let which_disk = if lost.is_some() { "a new disk" } else { "one disk" };
+    cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
         // The member removes its joining marker once it is a voter.
         let is_voter = !Directory::is_joining(&members.get(id).data);

@@ -12,7 +12,7 @@
 //! At the end:
 //! - All acknowledged writes must exist, and all members must have the same state.
 //! - The history of the clients must be linearizable.
-//! - All watches must have received the same changes exactly once.
+//! - All watches must have received the same changes, each change exactly once.
 //! - Locks and leases must have kept their guarantees.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the

@@ -9,7 +9,7 @@ use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 const CLOSED_PORT: u16 = 7999;
 
 /// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
-/// `settings`. The addresses do not depend on `seed`, so that two runs with the same seed share no port.
+/// `settings`. The addresses do not depend on `seed`, so two runs with the same seed do not compete for ports.
 pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(LocalCluster, Relay), CommandError> {
     let direct: Vec<Addresses> = (0..nodes).map(|_| Addresses::on_host(unique_loopback_address())).collect();
     let peers: Vec<SocketAddr> = direct.iter().map(|member| member.peer).collect();
@@ -22,8 +22,8 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
             match id.cmp(&other) {
                 Ordering::Greater => addresses.peer = relay.address(id, other),
                 Ordering::Equal => {}
-                // Hide the real address of a member with a higher id. Otherwise this member would connect to it
-                // directly and bypass the relay.
+                // Hide the real address of a member with a higher id. Otherwise member `id` would connect to that
+                // address directly and bypass the relay.
                 Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
             }
         }

@@ -35,8 +35,8 @@ pub fn one_way(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cut_links(cluster, cut, &if is_outbound { format!("from {victim}") } else { format!("to {victim}") })
 }
 
-/// Holds back or drops all bytes on the links in `cut` for a while. `links` describes them in the report.
-fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Result<FaultOutcome, RunError> {
+/// Holds back or drops all bytes on the links in `cut` for a while. `description` names those links in the report.
+fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, description: &str) -> Result<FaultOutcome, RunError> {
     let drops_bytes = cluster.rng.random_bool(0.5);
     let delivery = if drops_bytes { Delivery::Drop } else { Delivery::Hold };
     let before = cluster.relay.stats();
@@ -48,9 +48,9 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
     let bytes = (after.dropped_bytes - before.dropped_bytes) + (after.held_bytes - before.held_bytes);
     let effect = if drops_bytes { "lost" } else { "held" };
     if bytes == 0 {
-        no_effect(format!("nothing was sent {links}"))
+        no_effect(format!("nothing was sent {description}"))
     } else {
-        took_effect(format!("{bytes} bytes {effect} {links} in {length}"))
+        took_effect(format!("{bytes} bytes {effect} {description} in {length}"))
     }
 }
 
@@ -92,10 +92,10 @@ pub fn slow_all_links(cluster: &mut TestCluster) {
     });
 }
 
-fn set_all_links(cluster: &mut TestCluster, mut conditions: impl FnMut(&mut TestCluster) -> LinkConditions) {
+fn set_all_links(cluster: &mut TestCluster, mut conditions_for_link: impl FnMut(&mut TestCluster) -> LinkConditions) {
     for from in cluster.members.ids() {
         for to in cluster.members.ids().filter(|to| *to != from) {
-            let conditions = conditions(cluster);
+            let conditions = conditions_for_link(cluster);
             cluster.relay.set(from, to, conditions);
         }
     }

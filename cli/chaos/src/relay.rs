@@ -39,7 +39,7 @@ const RECEIVE_BUFFER_SIZE: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
 const CATCH_UP_MAX: Span = Span::millis(2);
 /// Timeout for connecting to a member. It rarely expires: if the member is down, the connection is refused at once,
-/// and if it is paused, the kernel accepts the connection.
+/// and if the member is paused, the kernel accepts the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a link does with the bytes it receives.
@@ -138,10 +138,10 @@ impl Link {
     /// Waits as long as it takes to send `bytes` bytes at the link's bandwidth, or until the limit is lifted.
     fn throttle(&self, clock: &mut Clock, bytes: u64) {
         let mut state = self.state();
-        let Some(speed) = state.conditions.bytes_per_second else { return };
+        let Some(bytes_per_second) = state.conditions.bytes_per_second else { return };
         let now = clock.now();
-        let begins = state.busy_until.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
-        state.busy_until = begins + Span(bytes * 1_000_000_000 / speed.max(1));
+        let sending_starts_at = state.busy_until.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
+        state.busy_until = sending_starts_at + Span(bytes * 1_000_000_000 / bytes_per_second.max(1));
         state.stats.throttled_bytes += bytes;
         let wait = until(now, state.busy_until.max(now));
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
@@ -202,7 +202,7 @@ struct PairProxy {
     listener: usize,
     /// The address that the dialer connects to.
     address: SocketAddr,
-    /// The real address of the member `listener`.
+    /// The real address of the member that is dialed, whose id is `listener`.
     target: SocketAddr,
     /// From dialer to listener, and back.
     links: [Arc<Link>; 2],
@@ -218,14 +218,14 @@ struct RelayedConnection {
 }
 
 impl Relay {
-    /// Starts a proxy for each pair of members. `members` are their listen addresses. The proxies listen on `ip`.
+    /// Starts a proxy for each pair of members. `members` are the real peer addresses. The proxies listen on `ip`.
     pub fn start(members: &[SocketAddr], ip: Ipv4Addr, seed: u64) -> io::Result<Self> {
         let mut pairs = Vec::new();
         for dialer in 0..members.len() {
             for listener in 0..dialer {
                 let socket = TcpListener::bind((ip, 0))?;
-                let number = (dialer * members.len() + listener) as u64;
-                let link = |direction: u64| Arc::new(Link::new(seed ^ (number * 2 + direction)));
+                let pair_number = (dialer * members.len() + listener) as u64;
+                let link = |direction: u64| Arc::new(Link::new(seed ^ (pair_number * 2 + direction)));
                 let pair = Arc::new(PairProxy {
                     dialer,
                     listener,
@@ -300,7 +300,7 @@ impl Drop for Relay {
     fn drop(&mut self) {
         for pair in &self.pairs {
             pair.is_stopped.store(true, Ordering::Release);
-            // Wakes the accepting thread. An error means that it has already ended.
+            // Wakes the accepting thread. An error means that the thread has already ended.
             let _ = TcpStream::connect_timeout(&pair.address, CONNECT_TIMEOUT);
             pair.connections().drain(..).for_each(|connection| connection.close());
             pair.links.iter().for_each(|link| link.set(LinkConditions::default()));

@@ -47,7 +47,7 @@ pub struct Report {
     /// The injected faults in order.
     pub injections: Vec<FaultRecord>,
     pub counts: OutcomeCounts,
-    /// The longest time in which no request that needs a quorum was answered, and the time when it ended.
+    /// The longest period without an answer to any request that needs a quorum: its length and its end.
     pub longest_gap: (Span, Time),
     /// The longest time from the end of a fault until clients were answered again.
     pub longest_recovery: Span,
@@ -84,9 +84,12 @@ pub fn check_history(history: &History) -> Result<String, String> {
 impl Report {
     /// The faults without any proven effect, each with the reason.
     pub fn ineffective_faults(&self) -> Vec<String> {
-        let without =
-            self.faults.iter().map(|fault| (fault, self.summarize(*fault))).filter(|(_, tried)| tried.took_effect == 0);
-        without.map(|(fault, tried)| format!("{fault} ({})", tried.last_outcome)).collect()
+        let ineffective = self
+            .faults
+            .iter()
+            .map(|fault| (fault, self.summarize(*fault)))
+            .filter(|(_, summary)| summary.took_effect == 0);
+        ineffective.map(|(fault, summary)| format!("{fault} ({})", summary.last_outcome)).collect()
     }
 
     pub fn print(&self, global: &Global) -> Result<(), CommandError> {
@@ -114,8 +117,8 @@ impl Report {
 
     /// The last fault that began before the end of the longest gap between answers.
     fn gap_cause(&self) -> Option<Fault> {
-        let ended = self.longest_gap.1;
-        self.injections.iter().rfind(|injection| injection.began_at <= ended).map(|injection| injection.fault)
+        let gap_end = self.longest_gap.1;
+        self.injections.iter().rfind(|injection| injection.began_at <= gap_end).map(|injection| injection.fault)
     }
 
     fn to_text(&self) -> String {

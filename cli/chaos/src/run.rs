@@ -105,12 +105,12 @@ fn inject_faults(
         cluster.relay.heal();
         cluster.await_recovery()?;
         let recovered_at = cluster.now();
-        let result = match &outcome {
+        let outcome_text = match &outcome {
             FaultOutcome::TookEffect(proof) => proof.clone(),
             FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
             FaultOutcome::Skipped(why) => format!("skipped: {why}"),
         };
-        notice(format_args!("{:>8}  {fault:13} {result}", format_seconds(recovered_at.since(started_at))));
+        notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
         injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
     }
     Ok(())
@@ -181,7 +181,7 @@ fn evaluate(
         longest_gap: observed.longest_gap,
         longest_recovery: cluster.longest_recovery,
         write_once_keys: observed.write_once_keys,
-        watched_changes: observed.watched.map_or(0, |seen| seen.changes.len()),
+        watched_changes: observed.watched.map_or(0, |watched| watched.changes.len()),
         locks_and_leases: observed.locks_and_leases.unwrap_or_default().counts(),
         linearizability,
         verdict,
@@ -201,7 +201,8 @@ fn evaluate(
     Ok(report)
 }
 
-/// Checks the history of the clients. The watched changes are needed to filter out the effects of locks and leases.
+/// Checks the history of the clients. The check is skipped if the watches have failed, because the watched changes are
+/// needed to filter out the effects of locks and leases.
 fn check_client_history(observed: &Observations) -> Result<String, String> {
     if let Err(why) = &observed.watched {
         return Ok(format!("not checked: {why}"));
@@ -211,7 +212,7 @@ fn check_client_history(observed: &Observations) -> Result<String, String> {
 }
 
 /// Checks that no acknowledged write is lost, that watches, locks and leases have kept their guarantees, that all
-/// members reach the same state, and that they stop gracefully.
+/// members reach the same state, and that the members stop gracefully.
 fn check_all_and_stop(
     cluster: &mut TestCluster,
     observed: &Observations,
@@ -220,15 +221,15 @@ fn check_all_and_stop(
     if !observed.lost_keys.is_empty() {
         return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost_keys.join(", "))));
     }
-    let (seen, locks_and_leases) = (observed.watched.as_ref(), observed.locks_and_leases.as_ref());
-    let seen = seen.map_err(|why| RunError::Violation(why.clone()))?;
+    let (watched, locks_and_leases) = (observed.watched.as_ref(), observed.locks_and_leases.as_ref());
+    let watched = watched.map_err(|why| RunError::Violation(why.clone()))?;
     let locks_and_leases = locks_and_leases.map_err(|why| RunError::Violation(why.clone()))?;
-    let faults = injections.iter().map(|injection| FaultWindow {
+    let fault_windows = injections.iter().map(|injection| FaultWindow {
         from: injection.began_at,
         until: injection.recovered_at,
         is_clock_fault: injection.fault == Fault::ClockJump,
     });
-    locks_and_leases.check(seen, &faults.collect::<Vec<_>>()).map_err(RunError::Violation)?;
+    locks_and_leases.check(watched, &fault_windows.collect::<Vec<_>>()).map_err(RunError::Violation)?;
     cluster.await_agreement()?;
     cluster.members.ids().try_for_each(|id| cluster.stop(id))
 }

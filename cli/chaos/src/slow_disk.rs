@@ -26,8 +26,8 @@ pub struct SlowDisks {
 }
 
 impl SlowDisks {
-    /// Compiles the library in a subdirectory of `parent`. Each call uses a new one, because members may still be
-    /// using the files from an earlier call. An error says which prerequisite is missing.
+    /// Compiles the library in a subdirectory of `parent`. Each call uses a new subdirectory, because members may
+    /// still be using the files from an earlier call. An error says which prerequisite is missing.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());
@@ -41,12 +41,12 @@ impl SlowDisks {
         if !output.status.success() {
             return Err(format!("cc cannot compile a slow disk: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }
-        let control = |id| {
+        let create_control_file = |id| {
             let path = root.join(format!("n{id}.disk"));
             fs::write(&path, [0; 16])?;
             File::options().read(true).write(true).open(&path).map(|file| (path, file))
         };
-        Ok(Self { library, control_files: ids.map(control).collect::<Result<_, _>>().map_err(unwritable)? })
+        Ok(Self { library, control_files: ids.map(create_control_file).collect::<Result<_, _>>().map_err(unwritable)? })
     }
 
     /// The environment variables that make a member use its slow disk.

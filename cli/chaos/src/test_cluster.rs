@@ -22,7 +22,8 @@ use std::{
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Span = Span::millis(50);
-/// How soon clients must get answers again once a fault has ended and all members are running.
+/// How soon clients must get answers again once a fault has ended and all members are running. It also limits the wait
+/// for a member to exit.
 pub const ANSWER_TIMEOUT: Span = Span::secs(20);
 /// How soon every member must catch up and repair its lost records.
 pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
@@ -57,7 +58,7 @@ impl TestCluster {
         self.clock.now()
     }
 
-    /// Waits for `duration`, unless the run is stopped.
+    /// Waits for `duration`. Fails with [`RunError::Stopped`] as soon as the run is stopped.
     pub fn wait(&mut self, duration: Span) -> Result<(), RunError> {
         let end = self.now() + duration;
         loop {
@@ -72,7 +73,7 @@ impl TestCluster {
         }
     }
 
-    /// Waits for a random time between `shortest` and `longest`, and returns it.
+    /// Waits for a random time between `shortest` and `longest`, and returns how long it waited.
     pub fn wait_between(&mut self, shortest: Span, longest: Span) -> Result<Span, RunError> {
         let duration = Span::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
         self.wait(duration)?;
@@ -203,10 +204,10 @@ impl TestCluster {
         let mut hash = 0;
         let condition = "all members have the same state after the last write";
         self.require(RECOVERY_TIMEOUT, condition, |cluster| {
-            let all: Option<Vec<_>> = cluster.members.ids().map(|id| cluster.members.get(id).status()).collect();
-            let Some(all) = all else { return false };
-            hash = all[0].state_hash;
-            all.iter().all(|status| (status.applied, status.state_hash) == (all[0].applied, hash))
+            let statuses: Option<Vec<_>> = cluster.members.ids().map(|id| cluster.members.get(id).status()).collect();
+            let Some(statuses) = statuses else { return false };
+            hash = statuses[0].state_hash;
+            statuses.iter().all(|status| (status.applied, status.state_hash) == (statuses[0].applied, hash))
         })?;
         Ok(hash)
     }

@@ -1,6 +1,7 @@
 //! One client per member watches all keys, starting at the first revision, while faults are injected.
 //!
-//! At the end they must have seen the same changes in the same order, including every acknowledged write exactly once.
+//! At the end these clients must have seen the same changes in the same order, including every acknowledged write
+//! exactly once.
 
 use crate::claim_rules::WatchedChanges;
 use iosdb::exit::CommandError;
@@ -15,7 +16,7 @@ use std::{
 /// The last key that is written. The clients stop when they see it.
 const END_KEY: &[u8] = b"end";
 const TIMEOUT: Span = Span::secs(60);
-/// The timeout if the run was aborted, because the cluster may no longer answer.
+/// A shorter timeout for a run that was aborted, because the cluster may then no longer answer.
 const ABORTED_RUN_TIMEOUT: Span = Span::secs(10);
 
 /// Changes with the times of their arrival.
@@ -64,34 +65,34 @@ impl Watchers {
         store.put(END_KEY, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
-        let mut all = vec![Vec::new(); self.endpoints.len()];
+        let mut per_watch = vec![Vec::new(); self.endpoints.len()];
         for _ in &self.endpoints {
             let result = self.results.recv_timeout(until(clock.now(), deadline));
             let (number, arrived) =
                 result.map_err(|_| format!("a watch has not caught up {timeout} after the last write"))?;
-            all[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
+            per_watch[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
         }
         let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
-            all.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
+            per_watch.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
         compare(&changes, write_once_keys)?;
-        let earliest_arrival = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
+        let earliest_arrival = |index: usize| times.iter().map(|times| times[index]).min().expect("there is a watch");
         let arrival_times = (0..changes[0].len()).map(earliest_arrival).collect();
         Ok(WatchedChanges { arrival_times, changes: changes.into_iter().next().expect("there is a watch") })
     }
 }
 
-fn compare(all: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), String> {
-    let first = all.first().map_or(&[][..], Vec::as_slice);
+fn compare(per_watch: &[Vec<Change>], write_once_keys: &[String]) -> Result<(), String> {
+    let first = per_watch.first().map_or(&[][..], Vec::as_slice);
     if let Some(pair) = first.windows(2).find(|pair| pair[0].revision > pair[1].revision) {
         return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
     }
-    for (number, other) in all.iter().enumerate() {
-        let mismatch = first.iter().zip(other).find(|(one, other)| one != other);
+    for (number, changes) in per_watch.iter().enumerate() {
+        let mismatch = first.iter().zip(changes).find(|(one, other)| one != other);
         if let Some((one, other)) = mismatch {
             return Err(format!("watch 0 got {one:?}, but watch {number} got {other:?}"));
         }
-        if first.len() != other.len() {
-            return Err(format!("watch 0 got {} changes, but watch {number} got {}", first.len(), other.len()));
+        if first.len() != changes.len() {
+            return Err(format!("watch 0 got {} changes, but watch {number} got {}", first.len(), changes.len()));
         }
     }
     let mut changes_per_key: BTreeMap<&[u8], usize> = BTreeMap::new();

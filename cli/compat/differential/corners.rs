@@ -23,8 +23,8 @@ const KEY_MAX: usize = 4 << 10;
 const VALUE_MAX: usize = 3 << 19;
 const MESSAGE_MAX: usize = 2 << 20;
 
-fn put(key: &str, length: usize) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: vec![b'v'; length].into(), ..Default::default() }
+fn put(key: &str, value_length: usize) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: vec![b'v'; value_length].into(), ..Default::default() }
 }
 
 fn get(revision: i64) -> RequestOp {
@@ -44,8 +44,8 @@ fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 impl Comparison {
-    /// Starts watches on a key that stays unchanged until [`Comparison::end_idle_streams`] checks them. Returns their
-    /// streams.
+    /// Starts watches on a key that stays unchanged until [`Comparison::end_idle_streams`] checks these watches.
+    /// Returns their streams, and opens new streams for the rest of the test.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
         self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS_REQUEST));
         for progress_notify in [false, true] {
@@ -129,7 +129,7 @@ impl Comparison {
         self.barrier();
     }
 
-    /// Checks that exactly one of the two servers rejects `transaction`, which must not change any key.
+    /// Checks that exactly one of the two servers rejects `transaction`, which must be one that changes no key.
     fn check_over_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
         let results = self.call::<TxnResponse>(TXN, transaction);
         let codes = results.map(|result| result.err().map(|error| error.code));
@@ -161,8 +161,8 @@ impl Comparison {
         let deep = |depth| txn((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
         [15, 16].into_iter().for_each(|depth| self.transaction(&deep(depth)));
         self.check_over_limit("size of a transaction", &deep(17));
-        let wide = |last| txn([vec![nested(vec![get(0); 100]); 10], vec![get(0); last]].concat());
-        [12, 13].into_iter().for_each(|last| self.transaction(&wide(last)));
+        let wide = |extra_gets| txn([vec![nested(vec![get(0); 100]); 10], vec![get(0); extra_gets]].concat());
+        [12, 13].into_iter().for_each(|extra_gets| self.transaction(&wide(extra_gets)));
         self.check_over_limit("size of a transaction", &wide(14));
     }
 

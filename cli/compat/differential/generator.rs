@@ -36,7 +36,7 @@ pub struct Generator {
     random: ChaCha8Rng,
     /// The current revision of both servers.
     pub revision: i64,
-    /// The revision of their last compaction.
+    /// The revision at which both servers were last compacted.
     pub compacted_revision: i64,
 }
 
@@ -152,23 +152,25 @@ impl Generator {
         self.nested(2, is_read_only, &mut false)
     }
 
-    /// `has_deleted` is set once the transaction has a delete with an open-ended range. Later puts then avoid
-    /// `ignore_value` and `ignore_lease`, which crash etcd if that delete has removed their key.
-    fn nested(&mut self, depth: u32, is_read_only: bool, has_deleted: &mut bool) -> TxnRequest {
+    /// `has_open_delete` is set once the transaction has a delete with an open-ended range. Later puts then avoid
+    /// `ignore_value` and `ignore_lease`, which crash etcd if that delete has removed the put's key.
+    fn nested(&mut self, depth_left: u32, is_read_only: bool, has_open_delete: &mut bool) -> TxnRequest {
         let compare = (0..self.below(3)).map(|_| self.compare()).collect();
         let mut branch = |this: &mut Self| {
             let length = this.below(5);
             let mut request = || match this.below(12) {
-                0 | 1 if depth > 0 => Some(Request::RequestTxn(this.nested(depth - 1, is_read_only, has_deleted))),
+                0 | 1 if depth_left > 0 => {
+                    Some(Request::RequestTxn(this.nested(depth_left - 1, is_read_only, has_open_delete)))
+                }
                 2 if this.one_in(30) => None,
                 3..7 if !is_read_only => {
                     let put = this.put();
                     let without_ignore = PutRequest { ignore_value: false, ignore_lease: false, ..put.clone() };
-                    Some(Request::RequestPut(if *has_deleted { without_ignore } else { put }))
+                    Some(Request::RequestPut(if *has_open_delete { without_ignore } else { put }))
                 }
                 7 | 8 if !is_read_only => {
                     let delete = this.delete();
-                    *has_deleted |= delete.range_end == b"\0"[..];
+                    *has_open_delete |= delete.range_end == b"\0"[..];
                     Some(Request::RequestDeleteRange(delete))
                 }
                 _ => Some(Request::RequestRange(this.range())),

@@ -1,5 +1,5 @@
 //! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
-//! must match, except for the differences that `docs/etcd.md` lists. Each of those must occur at least once.
+//! must match, except for the differences that `docs/etcd.md` lists. Each listed difference must occur at least once.
 //!
 //! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
 
@@ -74,7 +74,7 @@ macro_rules! impl_has_header {
 impl_has_header!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
 impl_has_header!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 
-/// Replaces the cluster id, member id and term with 1 if they are set, so that the two servers can be compared.
+/// Replaces the cluster id, member id and term with 1 unless they are 0, so that the two servers can be compared.
 fn normalize_identity(header: &mut Option<ResponseHeader>) {
     if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
         [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
@@ -133,6 +133,7 @@ impl Comparison {
 
     // ---- Calls whose answers may differ in a listed way. The differing part is normalized before the comparison.
 
+    /// Puts a key on both servers, with the default options.
     fn set(&mut self, key: &str, value: &str, lease: i64) {
         self.put(&PutRequest {
             key: key.to_owned().into(),
@@ -200,6 +201,7 @@ impl Comparison {
         self.assert_same(transaction, &results[0], &results[1]);
     }
 
+    /// Applies [`Comparison::align_ties`] to every range request in the branch that was taken.
     fn align_branch(&mut self, transaction: &TxnRequest, ios: &mut TxnResponse, etcd: &TxnResponse) {
         let branch = if etcd.succeeded { &transaction.success } else { &transaction.failure };
         for ((operation, ios), etcd) in branch.iter().zip(&mut ios.responses).zip(&etcd.responses) {
@@ -216,7 +218,7 @@ impl Comparison {
         }
     }
 
-    /// Compacts both servers. No events may be in flight, because etcd would lose their previous key-value pairs
+    /// Compacts both servers. No events may be in flight: if some were, etcd would lose their previous key-value pairs
     /// (`prev_kv`).
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };

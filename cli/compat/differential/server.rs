@@ -60,7 +60,7 @@ impl Server {
             self.socket.write_all(&output).unwrap();
         }
         match self.socket.read(&mut self.buffer) {
-            // If the port in this message is 2379, etcd may have crashed. With some seeds, such as 43, it exits with
+            // If the panic message shows port 2379, etcd may have crashed. With some seeds, such as 43, etcd exits with
             // "range failed to find revision pair".
             Ok(0) => panic!("{:?} has closed the connection", self.socket.peer_addr()),
             Ok(length) => self.client.receive(&self.buffer[..length]),

@@ -97,8 +97,8 @@ impl Stream {
         *responses += 1;
     }
 
-    pub fn has_events_for(&self, watches: usize) -> bool {
-        self.events.len() == watches
+    pub fn has_events_for(&self, watch_count: usize) -> bool {
+        self.events.len() == watch_count
     }
 }
 
@@ -122,8 +122,8 @@ impl Comparison {
             return;
         }
         self.watches.insert(created.watch_id);
-        // A watch whose start revision is compacted or far in the future is cancelled at once. As long as it is open,
-        // etcd reports no progress on its stream.
+        // The test cancels a watch at once if its start revision is compacted or far in the future, because etcd
+        // reports no progress on a stream while such a watch is open.
         let is_compacted = (1..self.generator.compacted_revision).contains(&start);
         if is_compacted {
             assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted_revision);
@@ -134,8 +134,8 @@ impl Comparison {
         self.start_revision_max = self.start_revision_max.max(start);
     }
 
-    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer, which
-    /// the next barrier verifies.
+    /// Cancels a watch, which must have no events in flight. If the id is unknown, the servers must not answer. The
+    /// next barrier verifies that they did not.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
@@ -179,9 +179,9 @@ impl Comparison {
             if ios_responses != etcd_responses {
                 self.record_difference("batches of events");
             }
-            let is_oldest = |event: &mut Event| revision_of(event) == self.generator.compacted_revision;
+            let is_at_compaction = |event: &mut Event| revision_of(event) == self.generator.compacted_revision;
             let [from_ios, from_etcd] =
-                [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_oldest).collect::<Vec<_>>());
+                [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_at_compaction).collect::<Vec<_>>());
             if from_ios != from_etcd {
                 let mut from_ios = from_ios.into_iter().map(|event| Event { prev_kv: None, ..event });
                 assert!(

@@ -15,7 +15,7 @@ use std::{
 const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
 /// A watch of the key `a` from the first revision on. The response streams two lines and then stays open.
 const WATCH_REQUEST: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
-/// Requests that change nothing, with their expected status codes.
+/// Requests that change nothing, as (method, path, body, expected status code).
 const READS: [(&str, &str, &str, u16); 11] = [
     ("GET", "/readyz?verbose", "", 200),
     ("GET", "/health", "", 200),
@@ -131,9 +131,9 @@ fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
         for client in &clients[1..] {
             // An election on a busy machine changes the term in the answers, so a difference counts only if it
             // persists.
-            let pair = || [&clients[0], client].map(|client| client.ask(method, path, body));
-            let agreed = (0..3).map(|_| pair()).find(|[expected, got]| expected == got && got.status == *status);
-            let [expected, got] = agreed.unwrap_or_else(pair);
+            let ask_both = || [&clients[0], client].map(|client| client.ask(method, path, body));
+            let agreed = (0..3).map(|_| ask_both()).find(|[expected, got]| expected == got && got.status == *status);
+            let [expected, got] = agreed.unwrap_or_else(ask_both);
             assert_eq!((got.status, &got), (*status, &expected), "{method} {path}: {client:?}");
         }
     }
@@ -183,7 +183,7 @@ fn check_prometheus(cluster: &Cluster, certificate_files: &[String]) {
 }
 
 #[test]
-fn standard_clients_get_the_same_answers_with_tls() {
+fn standard_clients_get_the_same_answers_with_and_without_tls() {
     check_clients(false);
 }
 

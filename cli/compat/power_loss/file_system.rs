@@ -19,7 +19,7 @@ const SECTOR_BYTES: usize = 512;
 pub type Inode = usize;
 const ROOT: Inode = 0;
 
-/// A change of one inode.
+/// What a change does to one inode.
 #[derive(Clone)]
 pub enum Effect {
     /// Adds a name to a directory. A rename also removes the name `old`.
@@ -43,7 +43,7 @@ pub enum Effect {
 pub enum Survival {
     Lost,
     Kept,
-    /// The seed selects the sectors of a write that are kept. Other changes are kept whole.
+    /// The seed selects the sectors of a write that are kept. A change that is not a write is kept whole.
     Torn(u64),
 }
 
@@ -65,7 +65,7 @@ impl FileSystem {
             (_, Survival::Lost) => {}
             (Effect::Link { name, target, old }, _) => {
                 let names = self.names.entry(inode).or_default();
-                names.retain(|name, _| Some(name) != old.as_ref());
+                names.retain(|existing, _| Some(existing) != old.as_ref());
                 names.insert(name.clone(), *target);
             }
             (Effect::Unlink(name), _) => _ = self.names.entry(inode).or_default().remove(name),

@@ -26,11 +26,12 @@ use std::{
 };
 
 const N0: NodeId = NodeId(0);
-/// The data directory. Its two ancestors do not exist at first either.
+/// The data directory. At first neither it nor its two ancestors exist.
 const DATA: &str = "var/lib/ios";
 /// With these settings, a few writes fill a segment and cause a snapshot, so files are created, reused and removed.
 const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records = 8\njournal.segment_bytes = 20480\n";
-/// The fact that is acknowledged when a command exits successfully.
+/// A *fact* is something that the user was told, and that must therefore survive a power loss. This fact is
+/// acknowledged when a command exits successfully.
 const DONE: Option<&str> = Some("done");
 
 /// A cluster of one, and a directory whose history is recorded.
@@ -100,8 +101,8 @@ fn genesis() -> Configuration {
     Configuration::new(ConfigurationDraft { members: vec![N0], ..Default::default() }).unwrap()
 }
 
-/// The configuration after an operator has edited `[cluster]`. A member can start with it only if the original
-/// (genesis) configuration is recorded on its disk.
+/// The configuration after an operator has edited `[cluster]`. A member can start with it only if the genesis,
+/// which is the cluster's original configuration, is recorded on the member's disk.
 fn edited_configuration() -> Configuration {
     Configuration::new(ConfigurationDraft { session_ttl: Span::secs(77), ..genesis().draft().clone() }).unwrap()
 }
@@ -111,7 +112,7 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
 }
 
 /// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy of the identity and a torn
-/// genesis are tolerated, because the next start rewrites them.
+/// genesis file are tolerated, because the next start rewrites them.
 fn open(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
     problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));
@@ -139,8 +140,8 @@ fn require_keys(root: &Path, configured: &Configuration, keys: &[&str]) -> Resul
     keys.iter().find(is_lost).map_or(Ok(()), |key| Err(format!("the key {key} is lost")))
 }
 
-/// Checks that the acknowledged keys survive. If there are any, the node starts with an edited configuration, because
-/// an operator may edit `[cluster]` once the member has served a request.
+/// Checks that the acknowledged keys survive. If there are such keys, the node starts with an edited configuration,
+/// because an operator may edit `[cluster]` once the member has served a request.
 fn verify_writes(root: &Path, keys: &[&str]) -> Result<(), String> {
     require_keys(root, &if keys.is_empty() { genesis() } else { edited_configuration() }, keys)
 }
@@ -194,7 +195,7 @@ fn acknowledged_writes_survive_with_direct() {
 }
 
 #[test]
-fn a_member_without_syncs_violates_both_rules() {
+fn a_member_without_syncs_loses_data_and_reports_completion_too_early() {
     let (machine, mut recording) = Machine::formatted(&format!("{SMALL_FILES}unsafe.persistence = \"none\"\n"));
     machine.serve(&mut recording, "a", 1);
     let violations = recording.violations(verify_writes);
@@ -266,7 +267,7 @@ fn a_backup_replaces_the_old_backup_atomically() {
 }
 
 #[test]
-fn a_joining_disk_keeps_its_genesis_and_is_marked_until_it_votes() {
+fn a_new_disk_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     machine.cluster.leader();
@@ -298,7 +299,7 @@ fn a_member_that_has_served_without_a_journal_never_starts_again() {
 
 // ---- Syncs with a purpose other than durability.
 
-/// One long sync would stall the group commits on the same disk.
+/// If a large file were synced all at once, that long sync would stall the group commits on the same disk.
 #[test]
 fn new_segments_and_backups_are_synced_in_pieces() {
     let (machine, mut recording) =

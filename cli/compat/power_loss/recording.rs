@@ -44,7 +44,7 @@ struct Descriptor {
 pub struct Recording {
     root: PathBuf,
     changes: Vec<Change>,
-    /// What processes see: the state with all changes.
+    /// What processes see: the state with all changes, synced or not.
     page_cache: FileSystem,
     descriptors: BTreeMap<usize, Descriptor>,
     /// The facts acknowledged to the user so far, each with the position at which that happened.
@@ -53,6 +53,7 @@ pub struct Recording {
     early_completion: Option<String>,
     /// Crash points before this position are left out.
     start: usize,
+    /// The position at which the trace of the next process begins.
     end: usize,
 }
 
@@ -223,8 +224,8 @@ impl Recording {
     }
 
     /// The positions at which to crash: just before each sync completes, and at the end of the recording. These
-    /// suffice, because changes and acknowledgements only accumulate between two syncs. Any state that an earlier crash
-    /// can leave is also possible at the next crash point, where at least the same facts must survive.
+    /// suffice, because changes and acknowledgements only accumulate between two syncs. Any state that a crash between
+    /// two crash points can leave is also possible at the later one, where at least the same facts must survive.
     fn crash_points(&self) -> BTreeSet<usize> {
         let syncs = self.changes.iter().filter_map(|change| change.durable_at.filter(|at| *at > change.made_at));
         syncs.chain([self.end]).filter(|at| *at >= self.start).collect()
@@ -255,7 +256,7 @@ impl Recording {
 
     /// The indexes of the changes that are made but not durable at a position.
     fn unsynced(&self, at: usize) -> Vec<usize> {
-        let is_unsynced = |change: &Change| change.made_at < at && change.durable_at.is_none_or(|end| end >= at);
+        let is_unsynced = |change: &Change| change.made_at < at && change.durable_at.is_none_or(|synced| synced >= at);
         (0..self.changes.len()).filter(|index| is_unsynced(&self.changes[*index])).collect()
     }
 
@@ -282,9 +283,11 @@ impl Recording {
         bad_state.into_iter().chain(early).collect()
     }
 
-    /// Whether a system call whose name starts with `call` has changed a path that contains `path`.
-    pub fn has_change(&self, call: &str, path: &str) -> bool {
-        self.changes.iter().any(|change| change.description.starts_with(call) && change.description.contains(path))
+    /// Whether a system call whose name starts with `call_prefix` has changed a path that contains `path_part`.
+    pub fn has_change(&self, call_prefix: &str, path_part: &str) -> bool {
+        self.changes
+            .iter()
+            .any(|change| change.description.starts_with(call_prefix) && change.description.contains(path_part))
     }
 
     /// The peak number of bytes written but not yet synced. `fallocate` writes no data, so it does not count.
@@ -301,8 +304,8 @@ impl Recording {
     }
 }
 
-/// Selects which subsets of `count` unsynced changes survive: each prefix, each single change, all changes but one, and
-/// some random subsets. For up to three changes, this covers every subset.
+/// The subsets of `count` unsynced changes to try as survivors: each prefix, each single change, all changes but one,
+/// and some random subsets. For up to three changes, this covers every subset.
 fn survival_patterns(count: usize, seed: u64) -> BTreeSet<Vec<Survival>> {
     let pattern = |is_kept: &dyn Fn(usize) -> bool| {
         (0..count).map(|index| if is_kept(index) { Survival::Kept } else { Survival::Lost }).collect()

@@ -10,7 +10,7 @@ use std::{
 /// The calls that change or sync files, and those that end a thread. A `?` marks a call that some architectures lack.
 const CALLS: &str = "trace=openat,lseek,write,writev,pwrite64,ftruncate,fallocate,fsync,fdatasync,?mkdir,mkdirat,\
                      ?rename,?renameat,renameat2,?unlink,unlinkat,exit,exit_group";
-/// Delays each group commit by 2 ms. If a reply is sent too early, it then arrives before the sync ends.
+/// Delays each group commit by 2 ms. If a reply is sent too early, the delay makes it arrive before the sync ends.
 const SLOW_SYNCS: &str = "inject=fdatasync:delay_enter=2000";
 
 /// A system call that has not failed.
@@ -18,9 +18,10 @@ pub struct Call {
     pub thread: u32,
     pub name: String,
     arguments: String,
-    /// Zero for a call that does not return.
+    /// The return value. Zero for a call that does not return, such as `exit`.
     pub result: usize,
-    /// Positions in the trace, in bytes. `strace` stops a thread while it prints, so positions respect causality.
+    /// `began_at` and `ended_at` are byte positions in the trace. `strace` stops a thread while it prints that thread's
+    /// call, so positions respect causality.
     pub began_at: usize,
     pub ended_at: usize,
 }
@@ -36,7 +37,8 @@ pub fn traced(program: &Command, trace: &Path) -> Command {
     strace
 }
 
-/// Returns the calls in the order in which they ended. `position` is the position of the trace's first byte.
+/// Returns the calls in the order in which they ended. Their positions are counted from `position`, which is assigned
+/// to the trace's first byte.
 pub fn parse(trace: &str, mut position: usize) -> Vec<Call> {
     let (mut calls, mut unfinished) = (Vec::new(), BTreeMap::new());
     for line in trace.lines() {

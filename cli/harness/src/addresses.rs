@@ -23,7 +23,7 @@ impl Addresses {
     }
 
     /// Free ports on 127.0.0.1, which is the only loopback address on some systems.
-    pub fn with_free_ports(members: u8) -> Result<Vec<Self>, LaunchError> {
+    pub fn with_free_ports(member_count: u8) -> Result<Vec<Self>, LaunchError> {
         // All ports stay bound until this function returns, so that none is returned twice.
         let mut listeners = Vec::new();
         let mut next = || {
@@ -32,7 +32,7 @@ impl Addresses {
             listeners.push(listener);
             address
         };
-        let all = (0..members).map(|_| Ok(Self { peer: next()?, client: next()?, http: next()?, etcd: next()? }));
+        let all = (0..member_count).map(|_| Ok(Self { peer: next()?, client: next()?, http: next()?, etcd: next()? }));
         all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))
     }
 

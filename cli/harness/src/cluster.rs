@@ -61,7 +61,7 @@ impl LocalCluster {
         })
     }
 
-    /// Fails if a member has exited and its exit status was not collected.
+    /// Fails if a member has exited and [`MemberProcess::exit_status`] has not taken its exit status.
     pub fn check(&mut self) -> Result<(), LaunchError> {
         self.members.iter_mut().try_for_each(MemberProcess::check)
     }

@@ -14,11 +14,12 @@ use std::{
 };
 
 const STATUS_TIMEOUT: Span = Span::millis(500);
-/// These variables set the addresses of a single member. If several members inherited them, their addresses would
-/// collide.
+/// These variables set the addresses of a single member. If several members inherited them, the members' addresses
+/// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
 
-/// The process of one member. Dropping this value kills the process. Changed paths apply from the next start.
+/// The process of one member. Dropping this value kills the process. Changes to the path fields apply from the
+/// next start.
 #[derive(Debug)]
 pub struct MemberProcess {
     pub id: u8,
@@ -40,9 +41,9 @@ impl MemberProcess {
         Self { id, client, config, data, log_file, program: program.to_owned(), child: None, log_offset: 0 }
     }
 
-    fn command(&self, name: &str) -> Command {
+    fn command(&self, subcommand: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.args([name, "--id", &self.id.to_string()]);
+        command.args([subcommand, "--id", &self.id.to_string()]);
         command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
         ADDRESS_VARIABLES.into_iter().for_each(|name| _ = command.env_remove(name));
         command

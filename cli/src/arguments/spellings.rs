@@ -15,8 +15,8 @@ use std::{
 
 /// Command patterns, each with its Ios equivalent. The first pattern that matches the start of a command wins.
 ///
-/// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word except an option, and is
-/// copied into the translation. `PREFIX*` matches a glob whose only wildcard is a final `*`.
+/// In a pattern, `a|b` matches either word, ignoring case. A word in capitals matches any word except an option, and
+/// the matched word is copied into the translation. `PREFIX*` matches a glob whose only wildcard is a final `*`.
 const TRANSLATIONS: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("endpoint status", "status"),
@@ -222,9 +222,9 @@ pub fn is_foreign_command(word: &[u8]) -> bool {
 pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, String> {
     let (mut line, position) = (line.to_vec(), command_position(root, line));
     let Some(first) = line.get(position) else { return Ok(line) };
-    let native = root.find_subcommand(first.to_ascii_lowercase());
-    // Otherwise the redis-cli option `-h HOST` would print the help and exit with 0.
-    if native.is_none() && line[position - 1] == "-h" {
+    let ios_command = root.find_subcommand(first.to_ascii_lowercase());
+    // Without this check, the redis-cli option `-h HOST` would print the help and exit with 0.
+    if ios_command.is_none() && line[position - 1] == "-h" {
         return Err(format!("-h prints the help; {USE_ENDPOINTS}"));
     }
     let words = &line[position..];
@@ -232,25 +232,25 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
         let captures = match_pattern(pattern, words)?;
         Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &captures)).collect::<Vec<_>>()))
     });
-    let translated_words = translation.as_ref().map_or(0, |(length, _)| *length);
+    let translated_word_count = translation.as_ref().map_or(0, |(length, _)| *length);
     let is_longer_match = |pattern: &'static str| {
-        pattern.split(' ').count() > translated_words && match_pattern(pattern, words).is_some()
+        pattern.split(' ').count() > translated_word_count && match_pattern(pattern, words).is_some()
     };
     if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_longer_match(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
     } else if let Some((length, replacement)) = translation {
         line.splice(position..position + length, replacement);
-    } else if native.is_some() {
+    } else if ios_command.is_some() {
         line[position].make_ascii_lowercase();
     }
     let command = command_name(root, &line);
-    let data = line.split_off(line.iter().position(|word| word == "--").unwrap_or(line.len()));
+    let after_options = line.split_off(line.iter().position(|word| word == "--").unwrap_or(line.len()));
     let translate_option = |word: OsString| {
         let row = OPTION_TRANSLATIONS.iter().find(|(scope, option, _)| applies_to(command, scope) && word == *option);
         row.map_or(Some(word), |(_, _, replacement)| replacement.map(OsString::from))
     };
-    Ok(line.into_iter().filter_map(translate_option).chain(data).collect())
+    Ok(line.into_iter().filter_map(translate_option).chain(after_options).collect())
 }
 
 /// Adds advice to a parse error if `line` seems to be meant for `etcdctl` or `redis-cli`. `line` is already translated.

@@ -4,7 +4,7 @@ use super::*;
 use clap::CommandFactory;
 
 #[test]
-fn the_definition_is_consistent() {
+fn the_clap_definition_is_consistent() {
     Arguments::command().debug_assert();
 }
 

@@ -93,9 +93,9 @@ pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
     })
 }
 
-/// Deletes the oldest backups of a series, so that `keep` remain, counting the new backup `written`. Files with a later
-/// date are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
-pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), CommandError> {
+/// Deletes the oldest backups of a series, so that `keep` remain, including `new_backup`. Files with a later date than
+/// `new_backup` are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
+pub fn delete_oldest(path: &Path, new_backup: &Path, keep: usize) -> Result<(), CommandError> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(io_error("read", directory))?;
@@ -105,8 +105,8 @@ pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Com
         .filter(|n| is_in_series(path, n))
         .collect();
     names.sort_unstable();
-    let end = names.partition_point(|name| Some(name.as_ref()) <= written.file_name());
-    if let Some(later) = names.split_off(end).last() {
+    let first_later = names.partition_point(|name| Some(name.as_ref()) <= new_backup.file_name());
+    if let Some(later) = names.split_off(first_later).last() {
         notice(format_args!("warning: {later} has a later date than the new backup, and stays. Check the clock"));
     }
     let surplus = names.len().saturating_sub(keep);
@@ -160,7 +160,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
     }
 }
 
-/// Reads a backup in a single pass, and restores its state in memory for a cluster with this configuration.
+/// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
 pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, CommandError> {
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let invalid = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
@@ -209,12 +209,12 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
     if trailer.len() < expected.len() {
         return Err(truncated());
     }
-    let configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
+    let source_configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
     if trailer != expected || state.revision() != head.revision {
         return Err(damaged());
     }
-    Ok(Backup { head, bytes: bytes + (line.len() + trailer.len()) as u64, state, configuration })
+    Ok(Backup { head, bytes: bytes + (line.len() + trailer.len()) as u64, state, configuration: source_configuration })
 }
 
 #[cfg(test)]

@@ -62,16 +62,16 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     loop {
         let mut clock = Clock::default();
         let started = clock.now();
-        let pause = match take_backup(global, arguments, path) {
+        let interval = match take_backup(global, arguments, path) {
             Ok(()) => every,
             Err(error) if error.exit == Exit::Usage => return Err(error),
             Err(error) => {
-                let pause = every.min(SERIES_RETRY_DELAY);
-                notice(format_args!("ios: {error}. The next attempt is in {pause}"));
-                pause
+                let retry_delay = every.min(SERIES_RETRY_DELAY);
+                notice(format_args!("ios: {error}. The next attempt is in {retry_delay}"));
+                retry_delay
             }
         };
-        wait((started + pause).since(clock.now()));
+        wait((started + interval).since(clock.now()));
     }
 }
 
@@ -83,20 +83,20 @@ fn wait(duration: Span) {
 /// Takes one backup, and prints its file, revision, member and size.
 fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
     let is_series = arguments.every.is_some() || arguments.keep.is_some();
-    let series = path;
-    let path = &if is_series { dated_path(series, &utc(unix_ns())) } else { path.to_owned() };
+    let undated_path = path;
+    let path = &if is_series { dated_path(undated_path, &utc(unix_ns())) } else { path.to_owned() };
     if is_series {
         // Streams are refused. An existing file under the undated name is fine: a series never overwrites it.
-        if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
+        if !undated_path.is_file() && !matches!(Target::of(undated_path)?, Target::File(_)) {
             let message = "--every and --keep write files with a date in the name. Specify a file, not a stream";
             return Err(CommandError::new(Exit::Usage, message));
         }
-        remove_abandoned(series);
+        remove_abandoned(undated_path);
     }
     let target = Target::of(path)?;
-    let (head, bytes) = copy(global, arguments.stale, &target)?;
+    let (head, bytes) = copy_from_any_source(global, arguments.stale, &target)?;
     if let Some(keep) = arguments.keep {
-        delete_oldest(series, path, keep as usize)?;
+        delete_oldest(undated_path, path, keep as usize)?;
     }
     let Head { cluster, member, revision, .. } = &head;
     target.print(&match global.output.unwrap_or(Format::Simple) {
@@ -121,6 +121,7 @@ struct Source {
 enum CopyError {
     /// The source member failed, so the copy can be retried with another one.
     Member(io::Error),
+    /// No retry can help: the target cannot be written, or it is a stream that has received part of a failed copy.
     File(CommandError),
 }
 
@@ -138,7 +139,7 @@ impl From<CommandError> for CopyError {
 
 /// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do. Returns
 /// the first line of the backup, and the length of the backup in bytes.
-fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
+fn copy_from_any_source(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
     let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, global.timeout).map_err(|error| unreachable(error.to_string()))?;
     let revision = if is_stale { Revision(0) } else { current_revision(global)? };
@@ -201,7 +202,7 @@ fn copy_from(
     let snapshot = copy.snapshot();
     let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
     let writer = unused_writer.take().map_or_else(|| Writer::open(target), Ok)?;
-    match write(copy, &head, writer) {
+    match write_backup(copy, &head, writer) {
         Ok(bytes) => Ok((head, bytes)),
         // A stream cannot be rewound for a retry.
         Err(CopyError::Member(error)) if !matches!(target, Target::File(_)) => {
@@ -213,7 +214,7 @@ fn copy_from(
     }
 }
 
-fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
+fn write_backup(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
     let invalid = |_| io::Error::other("the received data is not a snapshot");
     let (mut encoder, head_bytes) = Encoder::begin(head);
     writer.write(&head_bytes)?;
@@ -221,7 +222,7 @@ fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64,
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
         writer.write(&encoder.block(&block).map_err(invalid)?)?;
-        // Sleeps as long as the block took (a duty cycle of 50 %), so that the member can serve its other clients.
+        // Sleeps as long as the block took to copy, so that the member has half of the time for its other clients.
         wait(clock.now().since(started).min(THROTTLE_MAX));
         started = clock.now();
     }

@@ -44,10 +44,10 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         }
         error => CommandError::server(error),
     })?;
-    let (file, listen) = (global.config.as_deref(), Listen::default());
-    let command = ServeCommand { id, config: file, data: &data, listen: &listen, log: None };
-    let key_count = if arguments.drop_leases { keys - leased_keys } else { keys };
-    notice(format_args!("restored {id} of a new cluster with {key_count} keys, as of revision {}", head.revision));
+    let (config_file, listen) = (global.config.as_deref(), Listen::default());
+    let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
+    let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };
+    notice(format_args!("restored {id} of a new cluster with {restored_keys} keys, as of revision {}", head.revision));
     if leases > 0 {
         let lease_handling = match policy {
             RestoredLeases::Keep => "stay under new ids, and their TTLs restart; --drop-leases leaves them out",

@@ -40,6 +40,7 @@ impl SnapshotCopy {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, timeout, snapshot: *snapshot, received_blocks: 0, checksum: 0 });
                 }
+                // The number of bytes that the member has written has changed, so its snapshot makes progress.
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     connection.set_timeout(timeout)
                 }
@@ -86,9 +87,9 @@ impl SnapshotCopy {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-fn wait_to_retry(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
+fn wait_to_retry(connection: &mut DirectConnection, timeout_message: &str) -> io::Result<()> {
     if connection.has_timed_out() {
-        return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        return Err(io::Error::new(io::ErrorKind::TimedOut, timeout_message));
     }
     thread::sleep(POLL_INTERVAL);
     Ok(())

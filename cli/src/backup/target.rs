@@ -91,7 +91,7 @@ pub fn directory_of(path: &Path) -> &Path {
 /// A backup that is being written. An unfinished file is removed on drop.
 pub struct Writer {
     file: File,
-    /// The target, for errors and for the final rename.
+    /// The path of the target, for error messages and for the final rename.
     path: PathBuf,
     /// The temporary name that the file has until it is complete. `None` for a stream.
     temporary_file: Option<TemporaryPath>,
@@ -148,7 +148,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Syncs a file and renames it to its final name. Returns the length of the backup.
+    /// Syncs the backup if it is a file, and gives a temporary file its final name. Returns the length of the backup.
     pub fn finish(self) -> Result<u64, CommandError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
@@ -163,8 +163,8 @@ impl Writer {
     }
 }
 
-/// Removes the `.part` files of `path` and its series that were left behind by killed processes. A running backup holds
-/// a lock on its file, so that file is kept.
+/// Removes the `.part` files that killed processes left behind while writing `path` or a backup of its series. The file
+/// of a running backup is kept, because the backup holds a lock on it.
 pub fn remove_abandoned(path: &Path) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn foreign_file_is_not_overwritten_and_partial_backup_is_removed() {
+    fn unrelated_file_is_not_overwritten_and_partial_backup_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("thesis.tex");
         fs::write(&path, b"precious").unwrap();

@@ -25,7 +25,7 @@ const CONNECTIONS: usize = 10;
 const REFRESH_INTERVAL: Span = Span::secs(3);
 /// The number of leases in one refresh request.
 const REFRESH_BATCH: usize = 1000;
-/// The maximum number of requests in flight during the preparation.
+/// The maximum number of requests in flight while the leases and their keys are created.
 const IN_FLIGHT_MAX: usize = 512;
 const TIMEOUT: Span = Span::secs(20);
 
@@ -62,9 +62,9 @@ impl BackgroundClient {
     pub fn start(
         background: BackgroundLoad,
         endpoints: &[String],
-        client: &ClientOptions,
+        client_options: &ClientOptions,
     ) -> Result<Self, CommandError> {
-        let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
+        let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client_options.clone() };
         let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, ready_receiver) = channel();
@@ -172,6 +172,7 @@ impl Worker {
                 && let Outcome::Done { revision, .. } = outcome
             {
                 let event_count = self.early_events.remove(&revision).unwrap_or(0);
+                // Events that arrived before the answer count with a latency of zero.
                 (0..event_count).for_each(|_| self.event_latency.saturating_record(0));
                 self.writes.insert(revision, Write { answered_at: at, event_count });
             }
@@ -215,22 +216,22 @@ impl Worker {
             let key = key("watched", if self.background.watched_writes_per_second.is_some() { 0 } else { number });
             self.driver.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
         }
-        let mut open = 0;
-        while open < self.background.watches {
+        let mut open_count = 0;
+        while open_count < self.background.watches {
             let limit = self.driver.now() + TIMEOUT;
             self.driver.turn(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
             let events = std::iter::from_fn(|| self.driver.next_watch_event());
-            open += events.filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
+            open_count += events.filter(|event| matches!(event, WatchEvent::Events { .. })).count() as u32;
         }
         Ok(())
     }
 
     /// Grants all leases, and attaches one key to each.
     fn grant_leases(&mut self) -> Result<(), CommandError> {
-        let leases = self.background.leases;
-        self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
-        let keys: Vec<Vec<u8>> = (0..leases).map(|number| key("leased", number)).collect();
-        self.execute(leases, |number| {
+        let count = self.background.leases;
+        self.execute(count, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
+        let keys: Vec<Vec<u8>> = (0..count).map(|number| key("leased", number)).collect();
+        self.execute(count, |number| {
             let (key, lease) = (&keys[number as usize], PutLease::To(lease(number)));
             vec![Operation::Put(Put { key, value: Some(b""), lease, previous: false })]
         })?;
@@ -242,8 +243,8 @@ impl Worker {
             return;
         }
         let leases: Vec<LeaseId> = (0..self.background.leases).map(lease).collect();
-        for leases in leases.chunks(REFRESH_BATCH) {
-            let list = encode_list(leases);
+        for chunk in leases.chunks(REFRESH_BATCH) {
+            let list = encode_list(chunk);
             self.submit(&[Operation::Refresh { leases: List::new(&list) }]);
         }
     }

@@ -53,9 +53,9 @@ impl Servers {
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
         let cluster = find_cluster(endpoints, QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
-        let members = cluster.and_then(|cluster| addresses.iter().find_map(|address| members(cluster, *address)));
-        if let Some(members) = members {
-            addresses = members;
+        let reported = cluster.and_then(|cluster| addresses.iter().find_map(|address| ask_members(cluster, *address)));
+        if let Some(reported) = reported {
+            addresses = reported;
         }
         let listening = listening_sockets();
         let local_sockets = |address: &SocketAddr| {
@@ -64,10 +64,11 @@ impl Servers {
             let sockets = bind_ips.iter().filter_map(|ip| listening.get(&SocketAddr::new(*ip, address.port())));
             is_local.then(|| sockets.copied().collect::<Vec<u64>>())
         };
-        let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
-        let holders = holders(&sockets.concat().into_iter().collect());
+        let sockets_per_member: Vec<Vec<u64>> =
+            addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
+        let holders = holders(&sockets_per_member.concat().into_iter().collect());
         let found_members =
-            sockets.iter().filter(|sockets| sockets.iter().any(|socket| holders.contains_key(socket))).count();
+            sockets_per_member.iter().filter(|sockets| sockets.iter().any(|inode| holders.contains_key(inode))).count();
         Self { pids: holders.into_values().collect(), found_members, members: addresses.len() }
     }
 
@@ -91,8 +92,8 @@ fn resolve(endpoint: &str) -> Option<SocketAddr> {
     Address::from(endpoint).find(Duration::from_nanos(QUERY_TIMEOUT.0)).ok()?.into_iter().next()
 }
 
-/// Asks the member at `address` for the client addresses of all members. `None` if it belongs to another cluster.
-fn members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
+/// Asks the member at `address` for the client addresses of all members. `None` if that member is in another cluster.
+fn ask_members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
     match ask(address, &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>

@@ -3,13 +3,13 @@
 //! *Closed loop.* Each client sends a request, waits for the answer, waits for the interval, and starts again. So a
 //! slow server gets fewer requests.
 //!
-//! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, it
-//! waits. Latency counts from the due time, so it includes this wait. A one-second server stall thus shows in
+//! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, the
+//! request waits. Latency counts from the due time, so it includes this wait. A one-second server stall thus shows in
 //! every request due in that second, not only in the few that were in flight: there is no coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
-//! Throughput counts requests that succeed within the window. If the window has a fixed length, this includes requests
-//! that were due during the warm-up. They compensate for requests that are due in the window but succeed after it.
+//! Throughput counts requests that succeed within the window. If the window has a fixed duration, these include
+//! requests that were due during the warm-up. They make up for those that are due in the window but succeed after it.
 
 use super::{
     cpu::{CpuTime, Servers},
@@ -81,18 +81,18 @@ pub fn run(
 
 /// Opens all sessions, and writes every key if the workload has reads.
 ///
-/// For a read-only workload, a separate client writes the keys, because a write moves a client to the leader. A client
-/// that never writes stays with a random member, as long as that member serves its reads.
+/// For a read-only workload, the keys are written through a separate [`Driver`], because a write moves a client to the
+/// leader. A client that never writes stays with a random member, as long as that member serves its reads.
 fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
     let sessions = u64::from(plan.sessions().0);
-    let mut driver = driver(plan)?;
+    let mut driver = new_driver(plan)?;
     let keys = plan.workload.keys;
     match plan.workload.reads {
         0 => run_requests(plan, &mut driver, sessions, |number| (ExecutionMode::Write, requests.put(number % keys)))?,
         100 => {
             run_requests(plan, &mut driver, keys, |number| (ExecutionMode::Write, requests.put(number)))?;
             close_sessions(driver);
-            driver = self::driver(plan)?;
+            driver = new_driver(plan)?;
             run_requests(plan, &mut driver, sessions, |_| (ExecutionMode::Read(plan.read), requests.next_request().1))?;
         }
         _ => {
@@ -103,7 +103,7 @@ fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Comma
     Ok(driver)
 }
 
-fn driver(plan: &Plan) -> Result<Driver, CommandError> {
+fn new_driver(plan: &Plan) -> Result<Driver, CommandError> {
     let (sessions, connections) = plan.sessions();
     let client = plan.client.clone();
     let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
@@ -152,6 +152,7 @@ fn run_requests(
     Ok(())
 }
 
+/// The load generator during one run. It sends the requests that [`RequestGenerator`] makes.
 struct Generator<'a> {
     plan: &'a Plan,
     driver: Driver,
@@ -175,10 +176,12 @@ enum Phase {
     },
     Measuring {
         since: Time,
+        /// The reading at the start of the measurement window.
         cpu_time: CpuTime,
     },
     /// Waits for requests in flight; sends no new ones.
     Draining {
+        /// When the measurement window ended. It is not a deadline for this phase.
         until: Time,
     },
 }
@@ -237,7 +240,7 @@ impl<'a> Generator<'a> {
     fn next_due(&self) -> Option<Time> {
         let all_sent = match (self.phase, self.plan.workload.length) {
             (Phase::Draining { .. }, _) => true,
-            (Phase::Measuring { .. }, Length::Requests(requests)) => self.sent_in_window >= requests,
+            (Phase::Measuring { .. }, Length::Requests(count)) => self.sent_in_window >= count,
             _ => false,
         };
         if all_sent { None } else { self.schedule.next_due() }
@@ -260,8 +263,8 @@ impl<'a> Generator<'a> {
             (Phase::Measuring { since, cpu_time }, Length::Time(length)) if now >= since + length => {
                 self.end_window(since, since + length, cpu_time);
             }
-            (Phase::Measuring { since, cpu_time }, Length::Requests(requests))
-                if self.sent_in_window >= requests && self.pending.in_flight == 0 =>
+            (Phase::Measuring { since, cpu_time }, Length::Requests(count))
+                if self.sent_in_window >= count && self.pending.in_flight == 0 =>
             {
                 self.end_window(since, now, cpu_time);
             }
@@ -269,9 +272,9 @@ impl<'a> Generator<'a> {
         }
     }
 
-    fn end_window(&mut self, since: Time, until: Time, cpu_time: CpuTime) {
+    fn end_window(&mut self, since: Time, until: Time, cpu_time_at_start: CpuTime) {
         self.measurement.window = until.since(since);
-        self.measurement.cpu_time = self.servers.cpu_time().since(cpu_time);
+        self.measurement.cpu_time = self.servers.cpu_time().since(cpu_time_at_start);
         self.measurement.unsent_requests = self.schedule.unsent_requests(until);
         self.phase = Phase::Draining { until };
     }
@@ -322,7 +325,7 @@ impl<'a> Generator<'a> {
         match (self.phase, self.plan.workload.length) {
             (Phase::WarmUp { .. }, _) => (0, 0),
             (Phase::Measuring { since, .. }, Length::Time(length)) => (now.since(since).0, length.0),
-            (Phase::Measuring { .. }, Length::Requests(requests)) => (self.measurement.finished(), requests),
+            (Phase::Measuring { .. }, Length::Requests(count)) => (self.measurement.finished(), count),
             (Phase::Draining { .. }, _) => (1, 1),
         }
     }
@@ -332,11 +335,11 @@ impl<'a> Generator<'a> {
 struct PendingRequest {
     due: Time,
     is_read: bool,
-    /// The request's number among the measured requests, from 1. `None` during the warm-up.
+    /// The request's number among the measured requests, from 1. `None` if it was due during the warm-up.
     number: Option<u64>,
 }
 
-/// The requests in flight, in a queue that starts at operation `first_operation`. Operations have consecutive numbers
+/// The requests in flight, in a queue that starts at operation `first_operation`. Operations have consecutive ids
 /// and finish in roughly that order, so the queue stays short.
 #[derive(Default)]
 struct PendingRequests {

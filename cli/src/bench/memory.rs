@@ -7,12 +7,13 @@ pub struct Baseline(Vec<(u32, u64)>);
 
 /// Reads the current memory of processes and resets their peaks. Processes that cannot be read are left out.
 pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
-    let bytes = pids.iter().filter_map(|pid| {
-        // If the reset is not permitted, the peak covers the process's lifetime, so the growth is an upper bound.
+    let readings = pids.iter().filter_map(|pid| {
+        // Writing 5 resets the peak. If that is not permitted, the peak covers the process's lifetime, so the growth is
+        // an upper bound.
         let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
         Some((*pid, read_status_bytes(*pid, "VmRSS:")?))
     });
-    Baseline(bytes.collect())
+    Baseline(readings.collect())
 }
 
 impl Baseline {

@@ -56,11 +56,11 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
         let plan = plan(global, &bench.load, &workload, target, bench.clients, bench.rate);
         let background = background_load(bench, &workload);
-        let client = background
+        let background_client = background
             .map(|background| background::BackgroundClient::start(background, &target.endpoints, &target.client))
             .transpose()?;
         let run = run_once(plan, servers, csv_files.as_mut())?;
-        let background_result = client.map(background::BackgroundClient::stop).transpose()?;
+        let background_result = background_client.map(background::BackgroundClient::stop).transpose()?;
         report::run(global, &run.0, servers, &run.1, background_result.as_ref())?;
         ensure_measured(&[run])
     })

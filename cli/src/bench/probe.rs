@@ -20,7 +20,7 @@ use iosdb_store::{Operation, encode};
 use std::path::Path;
 
 /// Synced writes cycle through a file with this many slots. Like a journal segment, the file is first filled with
-/// zeros.
+/// zeros. `ios bench put` cycles through the same number of keys.
 const SLOTS: u64 = 1024;
 /// The number of puts that are sent before the measurement begins.
 const WARM_UP_PUTS: u64 = 100;
@@ -89,19 +89,19 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    fn new(root: &Path, requested_mode: Persistence, file: u64, size: u32) -> Result<Self, CommandError> {
+    fn new(root: &Path, requested_mode: Persistence, file_number: u64, write_size: u32) -> Result<Self, CommandError> {
         let mut probe = Self {
             files: Files::new(root, requested_mode)
                 .map_err(|error| CommandError::system("open the directory", error))?,
-            file: FileId::Segment(file),
+            file: FileId::Segment(file_number),
             requested_mode,
             clock: Clock::default(),
             latencies: histogram(),
-            bytes: Bytes::from(vec![0x5a; size as usize]),
+            bytes: Bytes::from(vec![0x5a; write_size as usize]),
             write_count: 0,
         };
-        let size = SLOTS * u64::from(size);
-        probe.perform(&DiskAction::Create { file: probe.file, size, head: Bytes::new() })?;
+        let file_size = SLOTS * u64::from(write_size);
+        probe.perform(&DiskAction::Create { file: probe.file, size: file_size, head: Bytes::new() })?;
         Ok(probe)
     }
 

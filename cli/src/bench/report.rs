@@ -90,8 +90,8 @@ pub fn sweep(global: &Global, servers: &Servers, runs: &[(Plan, Measurement)]) -
         return line(Value::from_iter(runs.iter().map(|(plan, measurement)| run_json(plan, servers, measurement))));
     }
     let mut heading = vec!["CLIENTS", "DONE/s", "kbit/s"];
-    let quantiles = QUANTILES.map(|(name, _)| format!("{name} us"));
-    heading.extend(quantiles.iter().map(String::as_str));
+    let quantile_headings = QUANTILES.map(|(name, _)| format!("{name} us"));
+    heading.extend(quantile_headings.iter().map(String::as_str));
     heading.extend(["NOT DONE", "UNKNOWN", "SERVERS us", "CLIENT us"]);
     let rows: Vec<Vec<String>> = runs.iter().map(|(_, measurement)| sweep_row(measurement)).collect();
     data(columns(&heading, &rows).as_bytes())
@@ -99,23 +99,23 @@ pub fn sweep(global: &Global, servers: &Servers, runs: &[(Plan, Measurement)]) -
 
 fn sweep_row(measurement: &Measurement) -> Vec<String> {
     let all = measurement.all_latencies();
-    let (client, servers) = measurement.cpu_us_per_request();
+    let (client_us, servers_us) = measurement.cpu_us_per_request();
     let mut row = vec![measurement.clients.to_string()];
     row.extend([measurement.per_second(), measurement.kbps()].map(|number| format!("{number:.0}")));
     row.extend(QUANTILES.map(|(_, quantile)| (all.value_at_quantile(quantile) / 1000).to_string()));
     row.extend([measurement.not_done.count, measurement.unknown.count].map(|count| count.to_string()));
-    row.push(servers.map_or_else(|| "not known".to_owned(), |us| format!("{us:.1}")));
-    row.push(format!("{client:.1}"));
+    row.push(servers_us.map_or_else(|| "not known".to_owned(), |us| format!("{us:.1}")));
+    row.push(format!("{client_us:.1}"));
     row
 }
 
 /// The processor time per request. The servers' time is known only if they run on this machine.
 fn describe_cpu_time(servers: &Servers, measurement: &Measurement) -> String {
-    let (client, servers_us) = measurement.cpu_us_per_request();
+    let (client_us, servers_us) = measurement.cpu_us_per_request();
     let Servers { found_members, members, .. } = servers;
     let describe = |us| format!("{us:.1} us ({found_members} of {members} members are on this machine)");
     let servers_text = servers_us.map_or("not known".to_owned(), describe);
-    format!("servers {servers_text}, load generator {client:.1} us")
+    format!("servers {servers_text}, load generator {client_us:.1} us")
 }
 
 /// A table of percentiles in microseconds, one row per histogram.
@@ -145,7 +145,7 @@ pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
 fn run_json(plan: &Plan, servers: &Servers, measurement: &Measurement) -> Value {
     let (sessions, connections) = plan.sessions();
     let (client_us, servers_us) = measurement.cpu_us_per_request();
-    let coverage = json!({"found": servers.found_members, "members": servers.members});
+    let servers_found = json!({"found": servers.found_members, "members": servers.members});
     json!({
         "clients": measurement.clients,
         "sessions": sessions,
@@ -166,6 +166,6 @@ fn run_json(plan: &Plan, servers: &Servers, measurement: &Measurement) -> Value 
         "latency": [times_json("put", &measurement.puts), times_json("get", &measurement.gets)],
         "client_us_per_request": client_us,
         "servers_us_per_request": servers_us,
-        "servers_found": coverage,
+        "servers_found": servers_found,
     })
 }

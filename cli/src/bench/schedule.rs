@@ -54,11 +54,11 @@ impl Schedule {
         }
     }
 
-    /// Drops the unsent requests that were due before `since`: they belong to the warm-up and must not delay the
+    /// Drops the unsent requests that were due before `warm_up_end`: they belong to the warm-up and must not delay the
     /// measurement.
-    pub fn skip_before(&mut self, since: Time) {
+    pub fn skip_before(&mut self, warm_up_end: Time) {
         if let Schedule::Open { begin, rate, next, .. } = self {
-            *next = count_due_before(*begin, *rate, since).max(*next);
+            *next = count_due_before(*begin, *rate, warm_up_end).max(*next);
         }
     }
 }

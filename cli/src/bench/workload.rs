@@ -61,7 +61,7 @@ impl Workload {
     /// distinct.
     pub fn new(load: &LoadOptions) -> Result<Self, CommandError> {
         let mut workload = match &load.workload {
-            Some(path) => Self::load(path)?,
+            Some(path) => Self::from_file(path)?,
             None => Self::default(),
         };
         workload.reads = load.reads.unwrap_or(workload.reads);
@@ -82,7 +82,7 @@ impl Workload {
         Ok(workload)
     }
 
-    fn load(path: &Path) -> Result<Self, CommandError> {
+    fn from_file(path: &Path) -> Result<Self, CommandError> {
         let text = std::fs::read_to_string(path)
             .map_err(|error| CommandError::new(Exit::Usage, format!("cannot read {}: {error}", path.display())))?;
         Self::parse(&path.display().to_string(), &text).map_err(CommandError::from)
@@ -120,8 +120,11 @@ const VALUE_OFFSETS: usize = 4096;
 
 /// Generates a workload's pseudo-random requests. The sequence is the same in every run.
 pub struct RequestGenerator {
+    /// The percentage of requests that are reads.
     reads: u64,
+    /// The number of different keys.
     keys: u64,
+    /// A buffer for the current key. Its last `digits` bytes are the key's number.
     key: Vec<u8>,
     digits: usize,
     /// Random letters. A value starts at one of the first [`VALUE_OFFSETS`] offsets.
@@ -152,13 +155,13 @@ impl RequestGenerator {
 
     /// Returns whether the next request is a read, and the encoded request.
     pub fn next_request(&mut self) -> (bool, Bytes) {
-        let read = self.random_below(100) < self.reads;
-        let key = self.random_below(self.keys);
-        let request = if read { self.get(key) } else { self.put(key) };
-        (read, request)
+        let is_read = self.random_below(100) < self.reads;
+        let key_number = self.random_below(self.keys);
+        let request = if is_read { self.get(key_number) } else { self.put(key_number) };
+        (is_read, request)
     }
 
-    /// Encodes a put of key number `number` with a random value.
+    /// Encodes a put of a random value to the key with this number.
     pub fn put(&mut self, number: u64) -> Bytes {
         let offset = self.random_below(VALUE_OFFSETS as u64) as usize;
         self.set_key(number);
@@ -244,15 +247,15 @@ mod tests {
         let mut requests = RequestGenerator::new(&workload);
         let (mut reads, mut keys) = (0, std::collections::BTreeSet::new());
         for _ in 0..1000 {
-            let (read, request) = requests.next_request();
+            let (is_read, request) = requests.next_request();
             let (key, value) = match List::new(&request).items().next().unwrap() {
                 Operation::Range(Range { keys, .. }) => (keys.first(), None),
                 Operation::Put(Put { key, value, .. }) => (key, value),
                 other => panic!("{other:?}"),
             };
-            assert_eq!(value.map(<[u8]>::len), if read { None } else { Some(3) });
+            assert_eq!(value.map(<[u8]>::len), if is_read { None } else { Some(3) });
             keys.insert(String::from_utf8(key.to_vec()).unwrap());
-            reads += i32::from(read);
+            reads += i32::from(is_read);
         }
         assert!((200..300).contains(&reads), "{reads} of 1000");
         assert_eq!((keys.len(), keys.first().unwrap().as_str()), (10, "bench/000"));

@@ -50,7 +50,7 @@ struct Guard {
     was_interrupted: bool,
     /// When SIGTERM was last sent.
     sigterm_sent_at: Option<Time>,
-    /// When SIGKILL is due after a stop request. Extending the deadline does not postpone it.
+    /// When SIGKILL is due after a stop request. Extending `deadline` does not postpone this time.
     stop_deadline: Option<Time>,
 }
 
@@ -72,8 +72,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     tree::adopt_orphans()?;
     // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. The reason is `setsid COMMAND`: as a group leader, `setsid` would
-    // fork and exit at once.
+    // The command stays in the guard's process group. If it led its own group and were `setsid COMMAND`, the program
+    // `setsid` would fork and exit at once.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
@@ -169,8 +169,9 @@ impl Guard {
         }
     }
 
-    /// Forwards a signal. Termination signals go to all processes of the command, as they would from a terminal or
-    /// systemd. Other signals go only to the command itself, because they would kill helpers that do not expect them.
+    /// Forwards a signal. Termination signals and SIGWINCH go to all processes of the command, as if a terminal or
+    /// systemd had sent them. Other signals go only to the command itself, because they can kill helpers that do not
+    /// expect them.
     fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         if number == SIGTERM {
@@ -192,7 +193,8 @@ impl Guard {
         self.interrupt();
     }
 
-    /// Sends SIGTERM, unless it was just sent: many programs treat a second one as a request to skip their cleanup.
+    /// Sends SIGTERM, unless one was sent within the last grace period: many programs treat a second one as a request
+    /// to skip their cleanup.
     fn interrupt(&mut self) {
         self.was_interrupted |= self.exit_code.is_none();
         if self.sigterm_sent_at.is_none_or(|at| at + self.policy.grace < self.clock.now()) {

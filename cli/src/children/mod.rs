@@ -8,9 +8,9 @@
 //! killed. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
 //! The guard runs in its own session (`setsid`), without a terminal, so a password prompt on `/dev/tty` fails with an
-//! error. In the parent's session, the command and the guard would be a background job, and the system would suspend
-//! both at such a prompt. Making them the foreground job is no solution, because Ctrl-Z would then suspend the guard
-//! too.
+//! error. If the guard and the command stayed in the parent's session, they would be a background job, and the system
+//! would suspend both at such a prompt. Making them the foreground job is no solution, because Ctrl-Z would then
+//! suspend the guard too.
 
 mod guard;
 pub mod program;
@@ -141,7 +141,7 @@ impl Launcher {
         if !policy.allows_daemons {
             tree::adopt_orphans()?;
         }
-        // A handler ensures that SIGCHLD is not ignored, which would make the kernel discard exit codes.
+        // While SIGCHLD is ignored, the kernel discards exit codes. A handler ensures that it is not ignored.
         signal_hook::flag::register(SIGCHLD, Arc::default())
             .map_err(|error| CommandError::system("handle signals", error))?;
         Ok(Self {
@@ -163,7 +163,7 @@ impl Launcher {
             |error| CommandError::new(Exit::CannotRun, format!("cannot run {}: {error}", self.command[0].display()));
         let (socket, guard_end) = UnixStream::pair().map_err(to_error)?;
         send_stdin(&socket).map_err(to_error)?;
-        let events = socket.try_clone().map_err(to_error)?;
+        let event_socket = socket.try_clone().map_err(to_error)?;
         let command = GuardedCommand { socket };
         command.request(&Request::Start(self.policy, deadline));
         let mut guard = Command::new(program::own_path()?);
@@ -176,7 +176,7 @@ impl Launcher {
         // This process may have inherited children from a shell through `exec`. They do not belong to the command.
         let spared = (!self.policy.allows_daemons).then(|| tree::descendants(&[]));
         let pid = Pid::from_child(&guard.spawn().map_err(to_error)?);
-        let supervise = move || supervise(pid, events, spared.as_deref(), notify);
+        let supervise = move || supervise_guard(pid, event_socket, spared.as_deref(), notify);
         thread::Builder::new().name("command".to_owned()).spawn(supervise).map_err(to_error)?;
         Ok(command)
     }
@@ -241,7 +241,7 @@ fn read_messages<T: DeserializeOwned>(socket: UnixStream) -> impl Iterator<Item 
 
 /// Forwards the guard's events until the guard exits. If the guard was killed, kills all descendants of this process
 /// except those in `spared`. If `spared` is `None`, nothing is killed.
-fn supervise(
+fn supervise_guard(
     guard: Pid,
     socket: UnixStream,
     spared: Option<&[Process]>,

@@ -22,7 +22,7 @@ const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// Linux reads this many bytes of a script to find its interpreter.
 const SHEBANG_BYTES_MAX: u64 = 256;
 
-/// The path of the running executable. An upgrade may have replaced or deleted its file since the start.
+/// The path of the running executable, or `/proc/self/exe` if an upgrade has since replaced or deleted the file.
 pub fn own_path() -> Result<PathBuf, CommandError> {
     let path = env::current_exe().map_err(|error| CommandError::system("find this program", error))?;
     let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
@@ -30,8 +30,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
     Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
-/// Builds a command that runs `program`. The program receives `signal` when its parent thread ends, even by
-/// SIGKILL.
+/// Builds a command that runs `program`. The program receives `signal` when the thread that started it ends,
+/// even if this process is killed by SIGKILL.
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
 /// program is started through `ios tie`, which requests the signal.
@@ -47,6 +47,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
         return CommandError::system("follow the parent process", error);
     }
+    // The parent may have ended before the signal was requested.
     if std::os::unix::process::parent_id() != parent {
         crate::signals::exit_with_signal(signal);
     }
@@ -59,8 +60,8 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
         false => {
-            let path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
-            env::split_paths(&path).map(|directory| directory.join(program)).filter(|path| path.is_file()).collect()
+            let search_path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+            env::split_paths(&search_path).map(|directory| directory.join(program)).filter(|it| it.is_file()).collect()
         }
     };
     let mut first_error = None;

@@ -58,14 +58,14 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let entries = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
     let processes = entries.filter_map(|entry| Process::parse(&fs::read(entry.path().join("stat")).ok()?));
-    let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    let mut children_by_parent: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     for process in processes.filter(|process| spared.iter().all(|spared| spared.pid != process.pid)) {
-        children.entry(process.parent).or_default().push(process);
+        children_by_parent.entry(process.parent).or_default().push(process);
     }
-    let mut found = children.remove(&std::process::id().cast_signed()).unwrap_or_default();
+    let mut found = children_by_parent.remove(&std::process::id().cast_signed()).unwrap_or_default();
     let mut next = 0;
     while let Some(parent) = found.get(next).map(|process| process.pid.as_raw_pid()) {
-        found.extend(children.remove(&parent).unwrap_or_default());
+        found.extend(children_by_parent.remove(&parent).unwrap_or_default());
         next += 1;
     }
     found

@@ -26,7 +26,7 @@ const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
 const REVOKED_GRACE: Span = Span::millis(250);
-/// Killing takes time, so SIGKILL precedes the lease's expiry by TTL / 20, capped at this value.
+/// Killing takes time, so SIGKILL precedes the lease's expiry by TTL / 20, but by at most this much.
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
@@ -113,8 +113,8 @@ impl Holder<'_> {
             ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, acquire_deadline: Time::NEVER };
         let sender = self.sender.clone();
         // The receiver is dropped only when this program exits, so every sender may ignore errors.
-        let report = move |report| drop(sender.send(ClaimEvent::Report(report)));
-        Ok(self.store.run_recipe(|seed| Claim::new(options, seed), report)?)
+        let on_report = move |report| drop(sender.send(ClaimEvent::Report(report)));
+        Ok(self.store.run_recipe(|seed| Claim::new(options, seed), on_report)?)
     }
 
     fn deadline(&self, holding: &Holding) -> Deadline {
@@ -130,8 +130,8 @@ impl Holder<'_> {
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
         loop {
             let now = self.clock.now();
-            let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
-            let wait_deadline = match (&ready, &self.predecessor) {
+            let usable_holding = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
+            let wait_deadline = match (&usable_holding, &self.predecessor) {
                 // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started_at + wait,
@@ -151,7 +151,7 @@ impl Holder<'_> {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
                 }
-                Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained_error()),
+                Err(_) => return usable_holding.map(Ok).ok_or_else(|| self.not_obtained_error()),
             }
         }
     }
@@ -159,8 +159,8 @@ impl Holder<'_> {
     fn handle_report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
             Report::Waiting { predecessor } => {
-                // With `--try` or `--conflict-exit-code` nothing is printed: cron would mail the line although nothing
-                // is wrong.
+                // With `--try` or `--conflict-exit-code` nothing is printed, because cron mails any output, even if
+                // nothing is wrong.
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
                 }
@@ -199,10 +199,10 @@ impl Holder<'_> {
         match self.store.get(predecessor) {
             Ok(value) => {
                 let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
-                let holder = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
+                let details = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
                 CommandError::new(
                     Exit::LockNotAcquired,
-                    format!("not obtained: {} is ahead{holder}", predecessor.escape_ascii()),
+                    format!("not obtained: {} is ahead{details}", predecessor.escape_ascii()),
                 )
             }
             Err(error) => CommandError::new(Exit::Unreachable, format!("not obtained: {error}")),

@@ -32,7 +32,7 @@ use std::{
 
 /// A message shows at most this many characters of a value.
 const SHOWN_CHARS_MAX: usize = 300;
-/// The interval at which a waiting command calls [`check_cluster`].
+/// The interval at which [`check_cluster`] is called while `ios` waits for a claim or for a new leader.
 const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError> {
@@ -125,11 +125,11 @@ fn leader(global: &Global, name: &[u8], watch: bool) -> Result<Exit, CommandErro
     let (store, (sender, reports)) = (connect(global)?, channel());
     store.run_recipe(|_| Observer::new(name), move |report| drop(sender.send(report)))?;
     let mut clock = Clock::default();
-    let limit = clock.now() + global.timeout;
+    let first_answer_deadline = clock.now() + global.timeout;
     let (mut has_first_answer, mut last_error) = (false, "no member answered in time".to_owned());
     loop {
         let now = clock.now();
-        let wake_at = if has_first_answer { now + CLUSTER_CHECK_INTERVAL } else { limit };
+        let wake_at = if has_first_answer { now + CLUSTER_CHECK_INTERVAL } else { first_answer_deadline };
         let report = match reports.recv_timeout(until(now, wake_at)) {
             Err(RecvTimeoutError::Timeout) if has_first_answer => {
                 check_cluster(&store)?;

@@ -12,9 +12,10 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The key prefix for records of successful runs. Under the lock's prefix `NAME/`, a record would count as a holder.
+/// The key prefix for records of successful runs. It is outside the lock's prefix `NAME/`, where every key counts as a
+/// holder.
 const PREFIX: &[u8] = b".ios/once-per/";
-/// A period ends early by 10% of its length, capped at this value.
+/// A period ends early by 10% of its length, but by at most this much.
 const TOLERANCE_MAX: Span = Span::secs(600);
 
 /// A period in which the command has not succeeded yet.
@@ -56,6 +57,7 @@ impl Period {
         }
     }
 
+    /// Gives up the period after a failed run, without leaving a record.
     pub fn cancel(self, store: &Store) {
         // If revoking fails, no harm is done: the lease has no key, and it expires.
         let _ = store.revoke(self.lease);

@@ -104,7 +104,7 @@ impl Registration<'_> {
     /// replaced.
     fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
-        let (mut renew_at, mut last_error) = (clock.now() + interval, None);
+        let (mut renew_at, mut last_error_exit) = (clock.now() + interval, None);
         while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {
             let started = clock.now();
             renew_at = started + interval;
@@ -112,14 +112,14 @@ impl Registration<'_> {
                 // The command has ended meanwhile.
                 _ if stop.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
-                    if last_error.take().is_some() || has_written {
+                    if last_error_exit.take().is_some() || has_written {
                         notice(format_args!("{} is registered again", self.key.escape_ascii()));
                     }
                 }
                 Err(error) => {
                     check_cluster(store)?;
                     renew_at = renew_at.min(started + RETRY_DELAY);
-                    if last_error.replace(error.exit) != Some(error.exit) {
+                    if last_error_exit.replace(error.exit) != Some(error.exit) {
                         notice(format_args!("ios: {error}. The command runs on; trying again"));
                     }
                 }
@@ -139,13 +139,14 @@ impl Registration<'_> {
         };
         let key = self.key.escape_ascii();
         // The first write with a new lease overwrites the key, which may be left over from a crashed run. Later
-        // renewals do not overwrite another client's value, or two registrations would overwrite each other forever.
+        // renewals leave another client's value alone. Otherwise two registrations would overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {
             let overwritten = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
             return if entry.lease == lease { Ok(false) } else { Err(overwritten()) };
         }
+        // Writes the key, unless it exists without a lease.
         let write = Transaction::new()
             .when(Compare::present(self.key))
             .when(Compare::lease(self.key, Relation::Equal, LeaseId::NONE))

@@ -21,7 +21,7 @@ impl From<StoreError> for CommandError {
     }
 }
 
-/// Fails if the client's cluster was replaced by another one. The client would otherwise wait forever.
+/// Fails if the client's cluster was replaced by another one. Without this check, the client would wait forever.
 pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     // Any key will do: the read only tests whether the original cluster still answers at another address.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {

@@ -103,8 +103,8 @@ pub fn run(global: &Global, config: &Config) -> Result<Exit, CommandError> {
 
 /// Loads the configuration that the command line selects; returns its name, the parsed file, and all settings with
 /// their origins.
-fn load(global: &Global, file: Option<&PathBuf>) -> Result<(String, ClusterFile, Vec<ResolvedSetting>), ConfigError> {
-    match file.or(global.config.as_ref()) {
+fn load(global: &Global, path: Option<&PathBuf>) -> Result<(String, ClusterFile, Vec<ResolvedSetting>), ConfigError> {
+    match path.or(global.config.as_ref()) {
         Some(path) => {
             ClusterFile::load_with_origins(path).map(|(file, settings)| (path.display().to_string(), file, settings))
         }
@@ -127,55 +127,55 @@ fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-fn show(global: &Global, file: Option<&PathBuf>, origin: bool) -> Result<Exit, CommandError> {
-    let (name, _, settings) = load(global, file)?;
+fn show(global: &Global, path: Option<&PathBuf>, with_origins: bool) -> Result<Exit, CommandError> {
+    let (name, _, settings) = load(global, path)?;
     if global.output == Some(Format::Json) {
         return line(Value::from_iter(settings.iter().map(|setting| to_json(&name, setting)))).map(|()| Exit::Ok);
     }
-    data(to_text(&name, &settings, origin).as_bytes()).map(|()| Exit::Ok)
+    data(to_text(&name, &settings, with_origins).as_bytes()).map(|()| Exit::Ok)
 }
 
-/// Formats settings as an `ios.toml`; with `origin`, a comment on each line shows the origin of the value.
-fn to_text(file: &str, settings: &[ResolvedSetting], origin: bool) -> String {
+/// Formats settings as an `ios.toml`. If `with_origins` is set, a comment on each line shows the origin of the value.
+fn to_text(file_name: &str, settings: &[ResolvedSetting], with_origins: bool) -> String {
     let mut text = String::new();
-    let mut table = None;
+    let mut current_table = None;
     for resolved in settings {
-        if table != Some((resolved.section, resolved.table_line)) {
+        if current_table != Some((resolved.section, resolved.table_line)) {
             let blank = if text.is_empty() { "" } else { "\n" };
             let heading =
                 if resolved.section == "member" { "[[member]]".to_owned() } else { format!("[{}]", resolved.section) };
             text += &format!("{blank}{heading}\n");
-            if origin && resolved.section == "cluster" {
+            if with_origins && resolved.section == "cluster" {
                 text +=
                     "# These only bootstrap a cluster. Later its data directories decide: see `ios cluster show`.\n";
             }
-            table = Some((resolved.section, resolved.table_line));
+            current_table = Some((resolved.section, resolved.table_line));
         }
         let setting = format!("{} = {}", resolved.key, resolved.value);
-        text += &match origin {
-            true => format!("{setting:<40} # {}\n", origin_text(file, &resolved.origin)),
+        text += &match with_origins {
+            true => format!("{setting:<40} # {}\n", origin_text(file_name, &resolved.origin)),
             false => format!("{setting}\n"),
         };
     }
     text
 }
 
-fn origin_text(file: &str, origin: &Origin) -> String {
+fn origin_text(file_name: &str, origin: &Origin) -> String {
     match origin {
         Origin::Default => "default".to_owned(),
-        Origin::Line(number) => format!("{file}:{number}"),
+        Origin::Line(number) => format!("{file_name}:{number}"),
         Origin::Variable(name) => name.clone(),
     }
 }
 
-fn to_json(file: &str, setting: &ResolvedSetting) -> Value {
+fn to_json(file_name: &str, setting: &ResolvedSetting) -> Value {
     let value = super::to_json(&setting.value);
-    let origin = origin_text(file, &setting.origin);
+    let origin = origin_text(file_name, &setting.origin);
     json!({ "section": setting.section, "key": setting.key, "value": value, "origin": origin })
 }
 
-fn check(global: &Global, file: Option<&PathBuf>) -> Result<Exit, CommandError> {
-    let (name, file, _) = load(global, file)?;
+fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> {
+    let (name, file, _) = load(global, path)?;
     let draft = file.configuration.draft();
     let members =
         if file.members.len() == 1 { "1 member".to_owned() } else { format!("{} members", file.members.len()) };
@@ -208,8 +208,8 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
     });
     let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
-        let all = exposed.join(", ");
-        warnings.push(format!("{all}: reachable from other machines, without TLS and without passwords"));
+        let addresses = exposed.join(", ");
+        warnings.push(format!("{addresses}: reachable from other machines, without TLS and without passwords"));
     }
     if file.tls.is_some() {
         warnings.push("TLS protects only the `etcd` address: the other addresses expose all data to anyone".to_owned());
@@ -299,8 +299,8 @@ mod tests {
         let (file, settings) = ClusterFile::parse_with("x.toml", &text, &variables).unwrap();
         assert_eq!((file.options.max_batch, file.persistence), (7, Persistence::None));
         let shown = to_text("x.toml", &settings, true);
-        for origin in [false, true] {
-            assert_eq!(ClusterFile::parse("shown", &to_text("x.toml", &settings, origin)).unwrap(), file);
+        for with_origins in [false, true] {
+            assert_eq!(ClusterFile::parse("shown", &to_text("x.toml", &settings, with_origins)).unwrap(), file);
         }
         let line = |key: &str| shown.lines().find(|line| line.starts_with(key)).unwrap();
         assert!(line("max_batch ").ends_with("= 7                            # IOS_NODE_MAX_BATCH"), "{shown}");

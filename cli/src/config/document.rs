@@ -1,5 +1,4 @@
-//! Reads a TOML file according to the table of settings. Every error includes its line, and an unknown key gets a
-//! suggestion.
+//! Reads a TOML file according to `SETTINGS`. Every error includes its line, and an unknown key gets a suggestion.
 //!
 //! An environment variable `IOS_<SECTION>_<KEY>` overrides the file.
 
@@ -119,7 +118,8 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
                 }
-                // Keys of `[[member]]` have no defaults. `write` returns `None` for an optional key that is not set.
+                // Keys of `[[member]]` have no defaults, so a missing key is an error unless it is optional. For an
+                // optional key that is not set, `write` returns `None`.
                 (None, None) if section == "member" && (setting.write)(draft).is_some() => {
                     let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
                     return Err(self.error_at(table_line, message));
@@ -143,7 +143,7 @@ impl<'t> Document<'t> {
         &self,
         table: &DeTable<'_>,
         known: &[&str],
-        unknown: impl Fn(&str) -> String,
+        message_for: impl Fn(&str) -> String,
     ) -> Result<(), ConfigError> {
         let Some((key, _)) = table.iter().find(|(key, _)| !known.contains(&key.get_ref().as_ref())) else {
             return Ok(());
@@ -152,7 +152,7 @@ impl<'t> Document<'t> {
             Some(near) => format!("did you mean \"{near}\"?"),
             None => format!("known here: {}", known.join(", ")),
         };
-        Err(self.error_at(Some(self.line_of(key.span().start)), format!("{}; {hint}", unknown(key.get_ref()))))
+        Err(self.error_at(Some(self.line_of(key.span().start)), format!("{}; {hint}", message_for(key.get_ref()))))
     }
 
     fn check_variables(&self) -> Result<(), ConfigError> {
@@ -164,12 +164,12 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// An error located at the line or variable that sets one of `keys`. The first explicitly set key is used. Each
-    /// has the form `key` or `section.key`.
+    /// An error located at the line or variable of the first of `keys` that is set explicitly. Each of `keys` has the
+    /// form `key` or `section.key`.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
-        let given = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
+        let explicit = self.resolved_settings.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {
-            given.clone().find(|it| *wanted == it.key || wanted.split_once('.') == Some((it.section, it.key)))
+            explicit.clone().find(|it| *wanted == it.key || wanted.split_once('.') == Some((it.section, it.key)))
         });
         self.error_from(found.map_or(&Origin::Default, |setting| &setting.origin), message)
     }

@@ -51,13 +51,13 @@ pub struct IniEntry<'f> {
 pub fn read<'f>(file: &'f str, text: &str, known: &[SectionKeys]) -> Result<Vec<IniEntry<'f>>, ConfigError> {
     let mut entries: Vec<IniEntry<'f>> = Vec::new();
     let mut section: Option<&SectionKeys> = None;
-    for (text, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
+    for (line_text, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
         let invalid = |message| ConfigError { file: file.to_owned(), line: Some(line), message };
-        let text = text.trim();
-        if text.starts_with('[') {
-            section = Some(find_section(text, known).map_err(invalid)?);
-        } else if !text.is_empty() && !text.starts_with([';', '#']) {
-            let (key, value) = split_key_value(text).map_err(invalid)?;
+        let line_text = line_text.trim();
+        if line_text.starts_with('[') {
+            section = Some(find_section(line_text, known).map_err(invalid)?);
+        } else if !line_text.is_empty() && !line_text.starts_with([';', '#']) {
+            let (key, value) = split_key_value(line_text).map_err(invalid)?;
             let section =
                 section.ok_or_else(|| invalid(format!("\"{key}\" must come after [{}]", known[0].section)))?;
             let key = find_key(key, section).map_err(invalid)?;
@@ -110,12 +110,12 @@ fn hint<'k>(word: &str, known: impl Iterator<Item = &'k str> + Clone) -> String 
 
 /// Splits a line into key and value. The value is `None` for a key without `=`.
 fn split_key_value(text: &str) -> Result<(&str, Option<String>), String> {
-    let end = text.find(['=', ';', '#']).unwrap_or(text.len());
-    let key = text[..end].trim();
+    let key_end = text.find(['=', ';', '#']).unwrap_or(text.len());
+    let key = text[..key_end].trim();
     if key.is_empty() || key.contains(char::is_whitespace) {
         return Err(format!("\"{text}\" is neither [section] nor key = value"));
     }
-    match text[end..].strip_prefix('=') {
+    match text[key_end..].strip_prefix('=') {
         Some(rest) => parse_value(rest).map(|value| (key, Some(value))),
         None => Ok((key, None)),
     }

@@ -49,6 +49,7 @@ pub struct ClusterFile {
     pub tls: Option<TlsFiles>,
     pub etcd_version: Version,
     pub replace: Replace,
+    /// With [`Replace::Auto`], how long the old disk must be silent before a new disk takes its vote.
     pub replace_after: Span,
 }
 
@@ -110,7 +111,7 @@ impl ClusterFile {
     }
 
     /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. `replace` is
-    /// removed too: the text is for a new cluster, and `replace = "auto"` would refuse `--init`.
+    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -175,8 +176,8 @@ impl ClusterFile {
         Ok(file)
     }
 
-    /// Replaces the listen addresses of a member by those given in `listen`. Fails if an address is invalid or used
-    /// twice.
+    /// Replaces the listen addresses of a member by those given in `listen`. If the member has no advertised `http` or
+    /// `etcd` address, the one in `listen` is used for that too. Fails if an address is invalid or used twice.
     pub fn override_listen(&mut self, id: NodeId, listen: Listen) -> Result<(), String> {
         let Some(member) = self.members.iter_mut().find(|member| member.id == id) else { return Ok(()) };
         let Listen { peer, client, http, etcd, metrics } = listen;
@@ -196,8 +197,8 @@ impl ClusterFile {
     }
 
     /// Adds the other members of a running cluster from its roster, so that the new member `me` can find them. A member
-    /// that is already listed with the same client address is left unchanged, because its listed peer address might
-    /// point to a proxy.
+    /// that this file already lists with the same client address is left unchanged, because its peer address in the
+    /// file might point to a proxy.
     pub fn add_members(&mut self, me: NodeId, roster: &Roster) {
         for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != me) {
             if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()
@@ -236,8 +237,11 @@ fn variables() -> Vec<(String, String)> {
 /// The environment variables to include in a member's restart command. Those of `[unsafe]` are left out, so that an
 /// operator who pastes the command does not set them by accident.
 pub fn persistent_variables() -> Vec<(String, String)> {
-    let lasting = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
-    variables().into_iter().filter(|(name, _)| lasting.clone().any(|setting| setting.variable() == *name)).collect()
+    let kept_settings = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
+    variables()
+        .into_iter()
+        .filter(|(name, _)| kept_settings.clone().any(|setting| setting.variable() == *name))
+        .collect()
 }
 
 #[cfg(test)]

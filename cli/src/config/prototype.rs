@@ -4,7 +4,7 @@
 //! | prototype | `ios.toml` |
 //! | --- | --- |
 //! | `[servers]` `address = ip:peerport:clientport`, once per server | `[[member]]`, ids from 0 in this order |
-//! | older: `[peers]` and `[clients]`, `address = ip:port` each | the same |
+//! | older: `[peers]` and `[clients]`, `address = ip:port` each | `[[member]]`, as for `[servers]` |
 //! | `[algorithm]` `DelegateReplication` 0, n, -1 | `[node] delegate` none, n, forwarder |
 //! | `QuorumSystem`, `IndexExclusivity`, `ImplicitWindowCommit` | `[cluster] quorum`, `index_exclusivity`, `implicit_commit` |
 //! | `ParticipantHandle`, `ParticipantRead` | `[node] participant`, `participant_read` |
@@ -51,11 +51,11 @@ pub fn is_ini(file: &str, text: &str) -> bool {
 
 /// Converts `text` to an equivalent `ios.toml`. Line numbers in errors refer to `text`.
 pub fn convert(file: &str, text: &str) -> Result<String, ConfigError> {
-    let (converted, lines) = Translation::new(file, text)?.into_toml();
+    let (converted, source_lines) = Translation::new(file, text)?.into_toml();
     match ClusterFile::parse("ios.toml", &converted) {
         Ok(_) => Ok(converted),
         Err(ConfigError { line, message, .. }) => {
-            let line = line.and_then(|line| lines.get(line - 1).copied()).filter(|line| *line > 0);
+            let line = line.and_then(|line| source_lines.get(line - 1).copied()).filter(|line| *line > 0);
             Err(ConfigError { file: file.to_owned(), line, message })
         }
     }
@@ -82,7 +82,7 @@ struct Translation {
     members: Vec<Line>,
 }
 
-/// A line of the new file, and its source line number in the old file.
+/// A line of the new file, and the number of the line in the old file that it comes from.
 struct Line {
     text: String,
     source_line: usize,
@@ -164,8 +164,8 @@ impl Translation {
         Ok(translation)
     }
 
-    /// Returns the text of the new file, and a map from each of its lines to the source line number in the old file
-    /// (0 if there is none).
+    /// Returns the text of the new file, and for each of its lines the number of the line in the old file that it
+    /// comes from, or 0 if there is none.
     fn into_toml(self) -> (String, Vec<usize>) {
         let tables = [
             ("[cluster]", self.cluster),
@@ -296,7 +296,7 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
     Ok(match entry.number(-1, max)? {
         -1 => "forwarder".to_owned(),
         0 => "none".to_owned(),
-        members => members.to_string(),
+        member_count => member_count.to_string(),
     })
 }
 
@@ -321,7 +321,7 @@ mod tests {
         ClusterFile::parse("ios.toml", &convert("server.conf", text).unwrap()).unwrap()
     }
 
-    /// Checks that converting `text` and loading it as a configuration both fail with `error`.
+    /// Checks that `error` is the result both of converting `text` and of loading it as a configuration.
     fn check(text: &str, error: Expect) {
         let refused = ClusterFile::parse("server.conf", text).unwrap_err();
         assert_eq!(convert("server.conf", text).unwrap_err(), refused);

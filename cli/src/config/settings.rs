@@ -20,6 +20,7 @@ pub(super) struct Draft {
     pub cluster: ConfigurationDraft,
     /// The `[[member]]` that is being read.
     pub member: MemberConfig,
+    /// This and the next two fields are the TLS files of the `etcd` address.
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,
@@ -229,7 +230,8 @@ impl Setting {
         })
     }
 
-    /// Like [`Self::set`], for the text of a variable or an argument: a TOML value, or a string without quotes.
+    /// Like [`Self::set`], for the text of an environment variable or a command-line argument. The text is a TOML
+    /// value, or a string without quotes.
     pub fn set_text(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
         let unquoted = DeValue::String(text.into());
         let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
@@ -252,7 +254,7 @@ pub fn changeable_keys() -> String {
     SETTINGS.iter().filter(|setting| setting.change.is_some()).map(|it| it.key).collect::<Vec<_>>().join(", ")
 }
 
-/// Parses an argument of `ios cluster set`. It may have spaces and quotes, as in `ios.toml`.
+/// Parses an argument of `ios cluster set`. The argument may have spaces and quotes, as in `ios.toml`.
 pub fn parse_change(text: &str) -> Result<Change, String> {
     let (key, value) = text.split_once('=').ok_or("expected SETTING=VALUE, such as window=128")?;
     let (key, mut draft) = (key.trim(), Draft::default());

@@ -23,8 +23,9 @@ fn listen_addresses_of_the_command_line_override_the_file() {
         |file: &ClusterFile| file.member(NodeId(0)).unwrap().listen_addresses().cloned().collect::<Vec<_>>();
     assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "0.0.0.0:2"]);
     assert_eq!(file.options, default_options(), "listen addresses are not advertised");
-    let http = Listen { client: Some("[::]:4".to_owned()), http: Some("10.0.0.1:3".to_owned()), ..Listen::default() };
-    file.override_listen(NodeId(0), http).unwrap();
+    let overrides =
+        Listen { client: Some("[::]:4".to_owned()), http: Some("10.0.0.1:3".to_owned()), ..Listen::default() };
+    file.override_listen(NodeId(0), overrides).unwrap();
     assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "[::]:4", "10.0.0.1:3"]);
     let duplicate = Listen { http: Some("0.0.0.0:1".to_owned()), ..Listen::default() };
     assert_eq!(
@@ -163,13 +164,13 @@ fn every_key_sets_its_option() {
 
 #[test]
 fn wildcard_client_addresses_are_not_given_to_clients() {
-    let members = MEMBERS.replace("127.0.0.1:8080", "0.0.0.0:8080").replace("127.0.0.3:8080", "[::]:8080");
+    let wildcards = MEMBERS.replace("127.0.0.1:8080", "0.0.0.0:8080").replace("127.0.0.3:8080", "[::]:8080");
     let clients = |text: &str| {
         let addresses = ClusterFile::parse("ios.toml", text).unwrap().options.addresses;
         addresses.into_values().filter_map(|addresses| addresses.client).collect::<Vec<_>>()
     };
     assert_eq!(clients(MEMBERS), ["127.0.0.1:8080", "127.0.0.3:8080"]);
-    assert!(clients(&members).is_empty());
+    assert!(clients(&wildcards).is_empty());
 }
 
 #[test]
@@ -434,8 +435,8 @@ fn each_setting_has_its_own_field() {
 #[test]
 fn cluster_set_accepts_the_same_values_as_the_file() {
     let mut draft = ConfigurationDraft::default();
-    let cluster = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
-    cluster.for_each(|line| parse_change(line).unwrap().apply(&mut draft));
+    let cluster_lines = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
+    cluster_lines.for_each(|line| parse_change(line).unwrap().apply(&mut draft));
     let file = ClusterFile::parse("ios.toml", &format!("{EVERY_KEY}{MEMBERS}")).unwrap();
     assert_eq!(cluster_values(&draft), cluster_values(file.configuration.draft()));
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));

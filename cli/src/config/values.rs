@@ -1,4 +1,4 @@
-//! The types of settings: which values each accepts, and how it is written in TOML.
+//! The types of settings: which values each accepts, and how a value is written in TOML.
 
 use iosdb_core::{Lease, NodeId, Span, Thrifty, units};
 use iosdb_server::Persistence;
@@ -43,7 +43,7 @@ impl<T: 'static> ValueType<T> {
         ValueType::new(&expected, move |value| read(value).map(Some), move |value| write(value.as_ref()?))
     }
 
-    /// Restricts the value to `range`. Use it for fields that the core does not validate.
+    /// Restricts the value to `range`. Use this method for fields that the core does not validate.
     pub fn within(self, range: impl RangeBounds<T> + 'static, expected: &str) -> Self
     where
         T: PartialOrd + Display,
@@ -144,7 +144,7 @@ pub(super) fn address() -> ValueType<String> {
     parsed("\"host:port\"")
 }
 
-/// A number, or a name such as `"n2"`.
+/// A member id: a number, or a name such as `"n2"`.
 pub(super) fn member_id() -> ValueType<NodeId> {
     let read = |value: &DeValue<'_>| match value.as_str() {
         Some(name) => name.strip_prefix('n').unwrap_or(name).parse().map(NodeId).map_err(|_| String::new()),

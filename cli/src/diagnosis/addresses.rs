@@ -1,4 +1,4 @@
-//! Checks that members are reachable at their addresses, and that all configurations agree on them.
+//! Checks that members are reachable at their addresses, and that all configurations agree on those addresses.
 
 use super::{
     Diagnosis, Subject,
@@ -68,7 +68,7 @@ pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis
     Some((format!("this is {error}"), next))
 }
 
-/// Advice for when a member's peers can reach it, but this machine cannot connect to its client port.
+/// Advice for a member that its peers can reach, although this machine cannot connect to its client port.
 pub(super) fn unreachable(member: &PolledMember) -> Advice {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and the firewalls", member.endpoint);
@@ -102,9 +102,9 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let peers = |report: &'a Report| &report.host.peer_addresses;
     let clients = |report: &'a Report| &report.client_addresses;
     let maps = [("peer", peers(subject.report), peers(other)), ("client", clients(subject.report), clients(other))];
-    let all = maps.into_iter().flat_map(|(key, own, others)| {
-        own.iter().filter_map(move |(node, own)| {
-            let common_address = others.get(node).filter(|address| *address != own)?;
+    let all = maps.into_iter().flat_map(|(key, own_map, common_map)| {
+        own_map.iter().filter_map(move |(node, own)| {
+            let common_address = common_map.get(node).filter(|address| *address != own)?;
             Some(Difference { key, node: *node, own_address: own, common_address })
         })
     });

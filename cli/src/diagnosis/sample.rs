@@ -21,6 +21,7 @@ fn launch(id: u8) -> Launch {
     }
 }
 
+/// A healthy member whose report is then modified by `change`. Member 0 is the leader.
 pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     let nodes = vec![NodeId(0), NodeId(1)];
     let status = Status {

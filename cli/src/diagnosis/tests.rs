@@ -73,7 +73,7 @@ fn learner_is_not_reported_as_a_partition() {
 }
 
 #[test]
-fn storage_faults_state_whether_recovery_is_automatic() {
+fn advice_for_storage_faults_says_whether_recovery_is_automatic() {
     for storage in [Storage::Full, Storage::ReadOnly, Storage::Silent, Storage::Shortage("no memory".to_owned())] {
         check(true, "the member recovers automatically", |report| report.host.storage = storage);
     }
@@ -116,9 +116,9 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
     check(true, advice, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
     });
-    let set_peer_port_of_n1 = |id: u8, port: u16, report: &mut Report| {
+    let set_peer_port_of_n1 = |reporter: u8, port: u16, report: &mut Report| {
         report.host.peer_addresses.insert(NodeId(1), format!("127.0.0.1:{port}"));
-        report.status.reachable = vec![NodeId(id)];
+        report.status.reachable = vec![NodeId(reporter)];
     };
     // Both members lack the connection, but there is only one cause, so only one finding is reported.
     let findings = findings_for(&[
@@ -132,7 +132,7 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
 }
 
 #[test]
-fn down_member_gets_its_original_start_command() {
+fn advice_for_a_stopped_member_has_its_original_start_command() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
     let advice_after = |change: fn(&mut PolledMember)| {
         let mut members = [member(0, alone), silent(1)];
@@ -175,7 +175,7 @@ fn missing_member_during_bootstrap_is_advised_to_init() {
 #[test]
 fn foreign_cluster_at_a_member_address_gets_stop_and_start_commands() {
     let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
-    // The other member still knows how the previous member at this address was launched.
+    // Member 0 still knows how the rightful member at the address of member 1 was launched.
     let mut members = [member(0, |_| ()), member(1, other_cluster)];
     let expected_launch = members[1].start.clone().unwrap().launch;
     members[0].answer.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);

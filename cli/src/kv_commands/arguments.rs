@@ -275,8 +275,8 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// The prefix that `--prefix` selects, or `None` if the command's argument is a plain key. Without an argument, the
-    /// prefix is empty.
+    /// The prefix that `--prefix` selects, or `None` if the command's argument is a plain key. If `--prefix` has no
+    /// value and the command has no argument, the prefix is empty.
     pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, CommandError> {
         let usage = |why| Err(CommandError::new(Exit::Usage, why));
         let Some(value) = &self.as_prefix else { return Ok(None) };
@@ -289,7 +289,8 @@ impl Prefix {
         }
     }
 
-    /// Like [`Self::of`], for a command whose argument is always a prefix.
+    /// Like [`Self::of`], for a command whose argument is a prefix even without `--prefix`. The argument may be
+    /// missing: the prefix is then empty.
     pub fn required<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
         match self.of(argument)? {
             None if self.as_prefix.is_some() => Err(CommandError::new(

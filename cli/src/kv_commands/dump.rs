@@ -33,14 +33,14 @@ use std::{
     path::Path,
 };
 
-/// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help text of
-/// `ios import` quotes this number.
+/// Maximum number of keys in one request of an import. With `--replace`, each key also needs a delete operation. The
+/// help text of `ios import` quotes this number.
 const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
-/// is safe, because a member accepts 1.5 times as much.
+/// is safe, because the limit of a request (2 MiB) has room for this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The maximum line length in bytes. The largest value needs only a quarter of this, even if each byte is escaped as
-/// six characters.
+/// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the line of the largest value
+/// (1.5 MiB) exceeds this limit if nearly all of its bytes are control characters.
 const LINE_BYTES_MAX: u64 = 8 << 20;
 
 // ---- Export.
@@ -55,7 +55,7 @@ pub fn export(
     let cluster = find_cluster(&endpoints(global)?, global.timeout);
     let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
-    let (mut keys, mut omitted) = (0_u64, 0_u64);
+    let (mut exported, mut omitted) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
     let mut has_started = false;
     while let Some(reply) = pages.next(connection)? {
@@ -67,14 +67,14 @@ pub fn export(
             match export_line(connection, pair, &mut ttls)? {
                 Some(line) => {
                     text.push_str(&line);
-                    keys += 1;
+                    exported += 1;
                 }
                 None => omitted += 1,
             }
         }
         data(text.as_bytes())?;
     }
-    data(export::last_line(keys).as_bytes())?;
+    data(export::last_line(exported).as_bytes())?;
     if omitted > 0 {
         notice(format_args!("{omitted} keys are left out, because their leases have ended since that revision"));
     }
@@ -131,6 +131,7 @@ struct LineFields {
     value_hex: Option<String>,
     lease: Option<String>,
     ttl_ns: Option<u64>,
+    /// The number of keys in the export. Only the last line has it.
     keys: Option<u64>,
 }
 
@@ -370,11 +371,12 @@ struct Import<'c> {
 
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
-        // Raises the revision, so that no revision of the export is reused.
+        // Raises the store's revision to that of the export, so that no revision of the export is reused.
         self.send(&request(&[Operation::RaiseRevision { revision: reader.header.revision }]))?;
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
+        // A gap is the range between two consecutive keys of the export. With `replace`, its keys are deleted.
         let mut gap_start = prefix.clone();
         loop {
             let (entries, is_last_batch) = read_batch(reader)?;
@@ -403,8 +405,8 @@ impl Import<'_> {
         }
     }
 
-    /// Sends operations as one request. If a delete operation reached its limit, deletes the rest of its range
-    /// afterwards.
+    /// Sends operations as one request. If a delete operation stopped at its limit of keys, deletes the rest of that
+    /// operation's range afterwards.
     fn send(&mut self, batch: &[u8]) -> Result<(), CommandError> {
         let answer = self.ask(&Bytes::copy_from_slice(batch))?;
         self.revision = answer.revision;

@@ -5,11 +5,11 @@
 //!   everything. A final copy confirms that nothing differs.
 //! - *Following* writes the changes of a watch as they arrive, which leaves little work for the final copy.
 //!
-//! If the watch misses changes because of a compaction or a broken connection, another copy finds them.
+//! If the watch misses changes because of a compaction or a broken connection, the import copies again to find them.
 //!
 //! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. A client may still
-//! hold an etcd revision when it switches to Ios. It then gets an error and reads again, so it never mistakes a changed
-//! key for an unchanged one.
+//! hold an etcd revision when it switches to Ios. If it uses that revision, it gets an error and reads again, so it
+//! never mistakes a changed key for an unchanged one.
 
 mod export;
 mod client;
@@ -75,8 +75,8 @@ type Changes = BTreeMap<Bytes, KeyState>;
 
 /// Why copying or following has failed.
 enum CopyError {
-    /// The copy is stale: a revision was compacted, or a lease has expired in Ios but not in etcd. Copying again
-    /// repairs this.
+    /// The copy is stale: etcd has compacted a revision that the import needs, or a lease has expired in Ios but not in
+    /// etcd. Copying again repairs this.
     Stale,
     /// A server is unreachable. A retry may succeed.
     Unreachable(CommandError),
@@ -115,12 +115,13 @@ struct Import<'c> {
     source: EtcdClient,
     /// The etcd leases that also exist in Ios, with their TTLs.
     leases: BTreeMap<LeaseId, Span>,
+    /// When [`Self::sync_leases`] is next due.
     refresh_at: Time,
     /// The latest revision of Ios.
     revision: Revision,
 }
 
-/// Copies the etcd at `url` to Ios. The argument `etcd` holds the TLS options.
+/// Copies the etcd at `url` to Ios. The parameter `etcd` holds the TLS options.
 pub fn import(
     connection: &mut Connection,
     global: &Global,
@@ -286,27 +287,27 @@ impl Import<'_> {
             self.sync_leases()?;
             let Some(response) = self.source.next_watch_response(self.refresh_at)? else { continue };
             events.extend(response.events);
-            // After a fragment, more events of the same revision may follow. So the events of its last revision are
-            // held back.
-            let held_back = events.last().filter(|_| response.fragment).map(revision_of);
-            let complete = events.iter().take_while(|event| Some(revision_of(event)) != held_back).count();
-            self.apply(events.drain(..complete).collect())?;
+            // If the response is a fragment, more events of its last revision may follow. So the events of that
+            // revision are held back.
+            let held_revision = events.last().filter(|_| response.fragment).map(revision_of);
+            let complete_count = events.iter().take_while(|event| Some(revision_of(event)) != held_revision).count();
+            self.apply(events.drain(..complete_count).collect())?;
         }
         Ok(())
     }
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
-        let (mut changes, mut length) = (Changes::new(), 0);
+        let (mut changes, mut bytes) = (Changes::new(), 0);
         for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let added: usize =
                 entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
-            if length + added > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
+            if bytes + added > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes))?;
-                length = 0;
+                bytes = 0;
             }
-            length += added;
+            bytes += added;
             changes.extend(entries().map(|(kind, entry)| {
                 let state = if kind == EventType::Put { state_of(&entry) } else { None };
                 (entry.key, state)
@@ -327,8 +328,8 @@ impl Import<'_> {
                 operations = 0;
             }
             match state {
-                // The lease has already expired in etcd. The key is written without a lease, and etcd will send a
-                // delete event for it.
+                // The key has no lease, or its lease has already expired in etcd. It is written without a lease. In the
+                // second case, etcd will send a delete event for the key.
                 Some((value, lease)) if !self.leases.contains_key(lease) => Operation::put(key, value),
                 Some((value, lease)) => Operation::put_with_lease(key, value, *lease),
                 None => Operation::delete(key),
@@ -419,8 +420,8 @@ impl Import<'_> {
         Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)))
     }
 
-    /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd has
-    /// changed.
+    /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd received
+    /// a write during the comparison or the [`QUIET_PERIOD`] after it.
     fn compare(&mut self) -> Result<Option<CopySummary>, CopyError> {
         let copied = self.copy()?;
         if copied.changed_keys > 0 {

@@ -69,7 +69,7 @@ impl Runner {
 
     /// Schedules a run immediately, skipping any backoff: the change might fix whatever made the last run fail.
     pub fn trigger(&mut self, event: &str, key: &[u8], revision: Revision) {
-        // An environment variable cannot hold a zero byte, so those are escaped.
+        // An environment variable cannot hold a zero byte, so zero bytes in the key are escaped.
         let key = key.split(|byte| *byte == 0).collect::<Vec<_>>().join(&br"\x00"[..]);
         self.environment = vec![
             ("IOS_EVENT", event.into()),
@@ -98,7 +98,7 @@ impl Runner {
                 .start(&self.environment, Deadline::NEVER, move |event| notify(RunnerEvent::Command(event)))
             {
                 Ok(command) => self.running = Some(command),
-                Err(error) => self.retry(&error.message),
+                Err(error) => self.schedule_retry(&error.message),
             }
         }
         Ok(self.next_run_at.map(|next_run_at| next_run_at.since(now)))
@@ -120,14 +120,14 @@ impl Runner {
                 if command_exit.code == 0 {
                     self.backoff = BACKOFF_MIN;
                 } else if self.stop_signal.is_none() {
-                    self.retry(&format!("the command has failed with exit code {}", command_exit.code));
+                    self.schedule_retry(&format!("the command has failed with exit code {}", command_exit.code));
                 }
             }
         }
         Ok(())
     }
 
-    fn retry(&mut self, why: &str) {
+    fn schedule_retry(&mut self, why: &str) {
         match self.next_run_at {
             Some(_) => notice(format_args!("{why}; it runs again for a later change")),
             None => notice(format_args!("{why}; it runs again in {}", self.backoff)),

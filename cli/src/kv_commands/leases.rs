@@ -18,7 +18,7 @@ use serde_json::Value;
 const RETRY_DELAY: Span = Span::millis(100);
 
 pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
-    let (name, lease, operation) = match *command {
+    let (subcommand, lease, operation) = match *command {
         LeaseCommand::Grant { ttl } => ("grant", LeaseId::NONE, Operation::Grant { lease: LeaseId::NONE, ttl }),
         LeaseCommand::Revoke { id } => ("revoke", id, Operation::Revoke { lease: id }),
         LeaseCommand::Show { id } => ("show", id, Operation::ShowLease { lease: id, keys: true }),
@@ -30,7 +30,7 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
         LeaseCommand::Ls => return list(connection, global),
     };
     let answer = ask(connection, operation)?;
-    print(global, name, lease, operation, &answer)?;
+    print(global, subcommand, lease, operation, &answer)?;
     Ok(Exit::Ok)
 }
 
@@ -59,7 +59,7 @@ pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answ
 /// Prints the answer to an operation about one lease.
 fn print(
     global: &Global,
-    name: &str,
+    subcommand: &str,
     lease: LeaseId,
     operation: Operation<'_>,
     answer: &Answer,
@@ -73,7 +73,7 @@ fn print(
         }
         Format::Json => {
             let mut object = transactions::result(&outcome);
-            object["operation"] = format!("lease {name}").into();
+            object["operation"] = format!("lease {subcommand}").into();
             object["revision"] = answer.revision.0.into();
             line(object)
         }
@@ -94,9 +94,9 @@ fn print(
 
 /// Refreshes a lease, then prints and returns its time to live.
 fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
-    let mut leases = Vec::new();
-    lease.encode(&mut leases);
-    let answer = ask(connection, Operation::Refresh { leases: List::new(&leases) })?;
+    let mut encoded_id = Vec::new();
+    lease.encode(&mut encoded_id);
+    let answer = ask(connection, Operation::Refresh { leases: List::new(&encoded_id) })?;
     let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply)? else {
         return Err(CommandError::new(Exit::Error, "invalid answer: it does not match the command"));
     };
@@ -139,7 +139,7 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
 }
 
 /// When to refresh a lease again. `refreshed_ttl` is `None` if the refresh sent at `sent_at` has failed.
-/// The TTL is counted from `sent_at`, the earliest time at which the cluster can have reset it.
+/// The TTL is counted from `sent_at`, the earliest time at which the cluster can have refreshed the lease.
 fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
     refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))
 }

@@ -21,6 +21,7 @@ pub(super) const DELETE_BATCH_KEYS: u32 = 1000;
 
 /// Reads a range of keys page by page.
 pub(super) struct Pages {
+    /// The request for the next page, or `None` after the last page.
     next: Option<Bytes>,
     /// The revision at which all pages are read. If no revision was requested, this is 0 until the first page arrives.
     pub(super) revision: Revision,
@@ -101,8 +102,8 @@ pub fn count(
 }
 
 pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
-    let (mut deleted, mut end) = (0, Vec::new());
-    let keys = Keys::with_prefix(prefix, b"", &mut end);
+    let (mut deleted, mut range_end) = (0, Vec::new());
+    let keys = Keys::with_prefix(prefix, b"", &mut range_end);
     let revision = delete_keys(connection, keys, &mut deleted).map_err(|error| match deleted {
         0 => error,
         // `NotDone` would be wrong: some of the keys are already deleted.
@@ -136,8 +137,8 @@ pub(super) fn delete_keys(
 /// The number of keys that one request has deleted, and whether more keys remain to be deleted.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // The results are lost only if they were too large for the reply cache. For a delete, that requires a
-        // continuation key in the reply, so the request must have reached its limit.
+        // The results are lost only if they were too large for the reply cache. The reply to a delete is that large
+        // only if it holds the key at which to continue, so the request must have reached its limit.
         return Ok((DELETE_BATCH_KEYS.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))
@@ -195,14 +196,14 @@ impl Listing {
                 let mut text =
                     if has_started { String::new() } else { "{\"operation\":\"list\",\"pairs\":[".to_owned() };
                 for (position, Pair { key, value, metadata }) in pairs.enumerate() {
-                    let mut pair = Map::new();
-                    insert_bytes(&mut pair, "key", key);
+                    let mut object = Map::new();
+                    insert_bytes(&mut object, "key", key);
                     if !self.keys_only {
-                        insert_bytes(&mut pair, "value", value);
+                        insert_bytes(&mut object, "value", value);
                     }
-                    insert_metadata(&mut pair, metadata);
+                    insert_metadata(&mut object, metadata);
                     let comma = if has_started || position > 0 { "," } else { "" };
-                    text.push_str(&format!("{comma}{}", Value::Object(pair)));
+                    text.push_str(&format!("{comma}{}", Value::Object(object)));
                 }
                 text.into_bytes()
             }
@@ -218,7 +219,7 @@ impl Listing {
         }
     }
 
-    /// The text after the last page, which was read at `revision`. `more` means that `--limit` truncated the list.
+    /// The text that closes a list which was read at `revision`. `more` means that `--limit` truncated the list.
     pub(super) fn end(&self, more: bool, revision: Revision) -> Vec<u8> {
         match self.format {
             Format::Simple | Format::Table | Format::Wide => Vec::new(),

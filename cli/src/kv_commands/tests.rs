@@ -11,8 +11,8 @@ use iosdb_core::{
 use iosdb_store::Store;
 use lists::Listing;
 
-/// The reply to `request` from a store that holds `a` = `1` and a key that is not UTF-8.
-fn reply(request: &[u8]) -> Answer {
+/// The answer to `request` from a store that holds `a` = `1` and a key that is not UTF-8.
+fn answer_to(request: &[u8]) -> Answer {
     let mut store = Store::default();
     let puts = [(&b"a"[..], &b"1"[..]), (b"b\xff", b"2")].map(|(key, value)| Operation::put(key, value));
     let mut reply = Vec::new();
@@ -29,7 +29,7 @@ fn reply(request: &[u8]) -> Answer {
 
 /// Checks the output of a command.
 fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
-    let answer = reply(&request(command, &value(command).unwrap()).unwrap());
+    let answer = answer_to(&request(command, &value(command).unwrap()).unwrap());
     let printed = print(command, &answer, form).unwrap();
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
     expected.assert_eq(&format!("{}{notice}exit {}\n", text(&printed.text), printed.exit as u8));
@@ -41,7 +41,7 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let part = if keys_only { Part::Keys } else { Part::Entries };
     let pages = [(&b""[..], 1), (b"b", 9)].map(|(from, limit)| {
         let range = Range { limit, part, ..Range::new(Keys::From(from)) };
-        let answer = reply(&encode(&[Operation::Range(range)]).unwrap());
+        let answer = answer_to(&encode(&[Operation::Range(range)]).unwrap());
         let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("expected a list") };
         listing.page(found.pairs.items())
     });
@@ -317,8 +317,8 @@ fn delete_continues_and_counts_after_lost_results() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
-        let applied = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        store.apply(&applied, &encode(&[operation]).unwrap(), &mut reply);
+        let context = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        store.apply(&context, &encode(&[operation]).unwrap(), &mut reply);
         store.write_brief_reply(&reply, &mut brief);
         (reply, brief)
     };

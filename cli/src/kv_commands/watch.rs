@@ -17,10 +17,10 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// Runs the watch until an error or a signal ends it.
 pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
-    let mut end = Vec::new();
+    let mut range_end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
         (Some(key), _) => Keys::One(key.as_bytes()),
-        (None, prefix) => Keys::with_prefix(arguments.prefix_flag.required(prefix.as_ref())?, b"", &mut end),
+        (None, prefix) => Keys::with_prefix(arguments.prefix_flag.required(prefix.as_ref())?, b"", &mut range_end),
     };
     // As in etcd, revision 0 means that the watch starts now.
     let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
@@ -38,15 +38,15 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         match next_events(connection, None)? {
             Ok(payload) => match &decode(&payload)?[..] {
                 [] => {}
-                events => data(&printer.print(events))?,
+                events => data(&printer.render(events))?,
             },
             Err(refusal) => return Err(refusal_error(from, &refusal)),
         }
     }
 }
 
-/// Runs the command of `--exec` after changes. It also runs once at the start, because earlier changes may have been
-/// missed.
+/// Runs the command of `--exec` after changes. The command also runs once at the start, because earlier changes may
+/// have been missed.
 fn run_command(
     connection: &mut Connection,
     global: &Global,
@@ -91,8 +91,8 @@ fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Res
     let client = &mut connection.client;
     let mut event = client.next_watch_event();
     if event.is_none() {
-        let limit = timeout.map(|timeout| client.now() + timeout);
-        client.turn(limit).map_err(|error| CommandError::system("wait for events", error))?;
+        let deadline = timeout.map(|timeout| client.now() + timeout);
+        client.turn(deadline).map_err(|error| CommandError::system("wait for events", error))?;
         event = client.next_watch_event();
     }
     Ok(match event {
@@ -103,8 +103,8 @@ fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Res
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
-            // If another cluster has taken over the addresses, as after a restore, the watch would wait forever. A read
-            // tests whether the original cluster still answers at another address.
+            // Another cluster may have taken over the addresses, as after a restore. A read tests whether the original
+            // cluster still answers at another address. Without this test, the watch could wait forever.
             if connection.client.seems_replaced()
                 && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) =
                     latest_revision(connection, Keys::ALL)
@@ -139,7 +139,7 @@ struct Printer {
 }
 
 impl Printer {
-    fn print(&mut self, events: &[Event<'_>]) -> Vec<u8> {
+    fn render(&mut self, events: &[Event<'_>]) -> Vec<u8> {
         match self.format {
             Format::Simple => events.iter().flat_map(line).collect(),
             Format::Json => events.iter().flat_map(|event| format!("{}\n", json(event)).into_bytes()).collect(),
@@ -160,10 +160,10 @@ fn event_name(deleted: bool) -> &'static str {
 }
 
 fn line(Event { revision, pair, deleted, .. }: &Event<'_>) -> Vec<u8> {
-    let prefix = format!("{revision} {} ", event_name(*deleted));
+    let line_start = format!("{revision} {} ", event_name(*deleted));
     let (key, value) = (field(pair.key), field(pair.value));
     let value: &[&[u8]] = if *deleted { &[] } else { &[b", ", &value] };
-    [&[prefix.as_bytes(), &key], value, &[b"\n"]].concat().concat()
+    [&[line_start.as_bytes(), &key], value, &[b"\n"]].concat().concat()
 }
 
 fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {

@@ -30,7 +30,7 @@ pub fn for_start_error(error: &ServerError, file: &ClusterFile, command: &ServeC
         ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
         _ => return None,
     };
-    replacement(leftovers, file, command)
+    replacement_advice(leftovers, file, command)
 }
 
 /// Whether this error means damage that cannot be repaired from the other members.
@@ -55,9 +55,9 @@ fn is_beyond_repair(error: &OpenError) -> bool {
     }
 }
 
-/// Whether a member wrote the file `found`. It was found in a directory that has no identity file.
-fn is_member_file(found: &str) -> bool {
-    found.starts_with("log/") || found.starts_with("snap/")
+/// Whether a member wrote the file `name`, which was found in a directory that has no identity file.
+fn is_member_file(name: &str) -> bool {
+    name.starts_with("log/") || name.starts_with("snap/")
 }
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
@@ -66,21 +66,21 @@ pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) 
         Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
-        | Fault::State { .. } => replacement(Leftovers::Files, file, command),
+        | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command),
         Fault::Refused { .. } | Fault::Removed { .. } => None,
     }
 }
 
 /// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
-fn replacement(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+fn replacement_advice(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
     let running = others.clone().find(|address| ask_status(address.as_str(), STATUS_TIMEOUT).is_ok());
-    let join = format!("{} --join {} --replace", command.text()?, quoted(running.or(others.next())?));
+    let join_command = format!("{} --join {} --replace", command.text()?, quoted(running.or(others.next())?));
     let data = absolute_text(command.data)?;
     let data = data.trim_end_matches('/');
     let line = match leftovers {
-        Leftovers::Nothing => join,
-        Leftovers::Files => format!("mv {} {} && {join}", quoted(data), quoted(&format!("{data}.lost"))),
+        Leftovers::Nothing => join_command,
+        Leftovers::Files => format!("mv {} {} && {join_command}", quoted(data), quoted(&format!("{data}.lost"))),
     };
     Some(format!("\nIf the data of this member is lost for good, an empty directory can take its place:\n  {line}"))
 }

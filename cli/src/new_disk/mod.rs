@@ -3,11 +3,11 @@
 //! disk has been unreachable for `replace_after`.
 //!
 //! The directory is marked as joining before the member joins, and stays marked until the disk is a voter. So the
-//! replacement continues after a restart. An old disk that was replaced is a learner too, but it has no mark, so it
-//! never tries to become a voter again.
+//! replacement continues after a restart. A joining disk is a learner. So is an old disk that was replaced, but that
+//! one has no mark, so it never tries to become a voter again.
 //!
 //! A replacement is safe even if the old disk is still running: the leader changes the voters through the log, as for
-//! `ios member replace`. The wait gives the old disk time to come back before it is replaced.
+//! `ios member replace`. The wait for `replace_after` only gives the old disk time to come back.
 
 pub mod advice;
 mod silence;
@@ -122,7 +122,8 @@ impl NewDisk {
         })
     }
 
-    /// Waits for the [`VoteCondition`], asks to make this disk a voter, and returns once it is one.
+    /// Waits for the [`VoteCondition`], asks for the promotion unless that is left to the operator, and returns once
+    /// this disk is a voter.
     pub fn become_voter(self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {
@@ -158,8 +159,8 @@ impl NewDisk {
 
     fn request_promotion(&self) -> Result<(), String> {
         let replacement = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
-        let changed = edit(&self.global, &replacement, false).map_err(|error| error.message)?;
-        tracing::info!("{}", describe(&replacement, &changed).concat());
+        let outcome = edit(&self.global, &replacement, false).map_err(|error| error.message)?;
+        tracing::info!("{}", describe(&replacement, &outcome).concat());
         Ok(())
     }
 

@@ -51,12 +51,12 @@ impl Silence {
     /// Records an observation. Succeeds once the silence has lasted for `timeout`. Until then, the error gives the
     /// reason to keep waiting.
     pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
-        let series = self.silent_period.take().filter(|(_, latest)| now.since(*latest) <= OBSERVATION_GAP_MAX);
+        let period = self.silent_period.take().filter(|(_, latest)| now.since(*latest) <= OBSERVATION_GAP_MAX);
         match observation {
             Observation::ConnectedTo(other) => Err(format!("the old disk is connected to {other}")),
             Observation::NoQuorum => Err("no quorum of the other members answers; see `ios doctor`".to_owned()),
             Observation::Silent => {
-                let first = series.map_or(now, |(first, _)| first);
+                let first = period.map_or(now, |(first, _)| first);
                 self.silent_period = Some((first, now));
                 let reason = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
                 if now.since(first) >= timeout { Ok(()) } else { Err(reason()) }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn observation_gap_resets_the_silence_timer() {
+    fn silence_timer_restarts_after_an_interruption_or_a_gap() {
         assert_eq!(expires_at(5..200, |_| Silent), Some(65));
         for interruption in [ConnectedTo(NodeId(0)), NoQuorum] {
             assert_eq!(expires_at(0..200, |at| if at == 59 { interruption } else { Silent }), Some(120));

@@ -10,8 +10,8 @@ use crate::{
 };
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
-/// The finding for a permanently lost quorum. Members whose data directory is known to be gone are not counted.
-/// Returns `None` if the rest form both a phase 1 and a phase 2 quorum.
+/// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone.
+/// Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
@@ -28,11 +28,11 @@ pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding>
     let quorums = configuration.quorums();
     let others = quorums.members().difference(gone);
     let is_quorum_lost = !quorums.has_phase1_quorum(others) || !quorums.has_phase2_quorum(others);
-    is_quorum_lost.then(|| recover_from_others(gone, members))
+    is_quorum_lost.then(|| recovery_finding(gone, members))
 }
 
-/// The commands that make a new cluster from the disks of the members that still answer.
-fn recover_from_others(gone: NodeSet, members: &[PolledMember]) -> Finding {
+/// A finding with the commands that make a new cluster from the disks of the members that still answer.
+fn recovery_finding(gone: NodeSet, members: &[PolledMember]) -> Finding {
     let survivors = members.iter().filter(|member| member.answer.is_ok());
     let survivors: Vec<&StartInfo> = survivors.filter_map(|member| member.start.as_ref()).collect();
     let program = quoted(&program());
@@ -75,7 +75,7 @@ mod tests {
     fn surviving_disks_are_sealed_on_their_machines() {
         let mut members = [silent(0), member(1, |_| ())];
         members[1].start.as_mut().unwrap().is_local = false;
-        let finding = recover_from_others(NodeSet::only(NodeId(0)), &members);
+        let finding = recovery_finding(NodeSet::only(NodeId(0)), &members);
         assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
         assert!(finding.next_step.contains("on its machine (here), then copy all disks"), "{finding:?}");
         let [seal, build] = &finding.commands[..] else { panic!("{finding:?}") };

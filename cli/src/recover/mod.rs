@@ -2,7 +2,7 @@
 //!
 //! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
-//! directory. That leaves `ios restore` as the only way to create a cluster from existing data, whatever its size.
+//! directory. That leaves `ios restore` as the only way to create a cluster, of any size, from existing data.
 //! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is known
 //! for certain.
 
@@ -145,14 +145,14 @@ impl Disks {
                 error
             })?;
             ensure_members_listed(global, &disk.identity)?;
-            let written = disk.written.or_else(|| directory.last_written().filter(|_| !disk.is_sealed));
-            rows.push(row(path, &disk, written));
+            let written_at = disk.written.or_else(|| directory.last_written().filter(|_| !disk.is_sealed));
+            rows.push(row(path, &disk, written_at));
             objects.push(json!({
                 "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
-                "last": disk.last().0, "written": written.map(utc), "directory": path.display().to_string(),
+                "last": disk.last().0, "written": written_at.map(utc), "directory": path.display().to_string(),
             }));
             nodes.push(disk.identity.node);
-            last_written = last_written.max(written);
+            last_written = last_written.max(written_at);
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
@@ -190,13 +190,13 @@ impl Disks {
     }
 }
 
-fn row(path: &Path, disk: &SurvivingDisk<Store>, written: Option<u64>) -> Vec<String> {
+fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<u64>) -> Vec<String> {
     vec![
         disk.identity.node.to_string(),
         if disk.is_sealed { "yes" } else { "no" }.to_owned(),
         disk.commit_index().to_string(),
         disk.last().to_string(),
-        written.map_or("-".to_owned(), utc),
+        written_at.map_or("-".to_owned(), utc),
         path.display().to_string(),
     ]
 }

@@ -13,10 +13,11 @@ use rustyline::{
 };
 use std::{cell::RefCell, collections::BTreeSet};
 
-/// The maximum number of keys in one request. Once there are this many candidates, no further request is sent.
+/// The maximum number of keys in one request. A completion also stops sending requests once it has this many
+/// candidates.
 const KEYS_MAX: u32 = 100;
-/// The maximum number of requests for one completion. If a request ends inside a folder, the next one skips the rest of
-/// that folder. A folder is a key prefix that ends with a slash.
+/// The maximum number of requests for one completion. If a page of keys ends inside a folder, the next request skips
+/// the rest of that folder. A folder is a key prefix that ends with a slash.
 const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests earlier lines.
@@ -73,10 +74,10 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
     let is_key = |argument: &clap::Arg| {
         argument.get_value_names().is_some_and(|names| names.iter().any(|name| name == "KEY" || name == "PREFIX"))
     };
-    let mut arguments = command.get_positionals();
+    let mut positionals = command.get_positionals();
     while let Some(word) = words.next() {
         let Some(name) = word.strip_prefix("--") else {
-            arguments.next();
+            positionals.next();
             continue;
         };
         let is_named = |option: &&clap::Arg| option.get_long_and_visible_aliases().unwrap_or_default().contains(&name);
@@ -88,11 +89,11 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
             return is_key(option);
         }
     }
-    arguments.next().is_some_and(is_key)
+    positionals.next().is_some_and(is_key)
 }
 
-/// The keys that begin with `partial`. Each is truncated after the next slash, and quoted as the user would type it.
-/// Keys that cannot be typed are omitted. The result is empty if the cluster does not answer.
+/// The keys that begin with `partial`. Each is cut off after the first slash that follows `partial`, and quoted as the
+/// user would type it. Keys that cannot be typed are omitted. The result is empty if the cluster does not answer.
 fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {

@@ -41,13 +41,14 @@ pub struct Program {
     command: Command,
 }
 
-/// Parses a line as a command of `ios`. `None` means that the store's parser handles the line. `is_request` tells
-/// whether the store's parser accepts the line.
+/// Parses a line as a command of `ios`. `is_request` tells whether the line is also a valid request of the store.
+/// Returns `None` to leave the line to the store's parser, which yields either a request or an error.
 pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
-    // The store's parser would treat the option in `delete --all` as a key. So a line with such an option goes to the
-    // command-line parser. `update` is exempt: it treats all words as data, as it did in the Go prototype.
+    // A line with an option that the store's parser does not know goes to the command-line parser. Otherwise the
+    // `--all` in `delete --all` would count as a key. `update` is exempt: it treats all words as data, as it did in the
+    // Go prototype.
     let is_cli_option = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
     let cli_options: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_cli_option(word)).map(str::as_bytes).collect();
     // A `--word` inside quotes is only part of a longer argument, so it is not an option.
@@ -128,10 +129,10 @@ impl Program {
     /// Runs the command against the cluster of the interactive client, unless its own options select another one.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
-        let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
-        command.args(self.inherited_options(global)).args(&self.words).stdin(Stdio::null());
+        let mut process = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
+        process.args(self.inherited_options(global)).args(&self.words).stdin(Stdio::null());
         interrupts.exits_client.store(false, Ordering::Release);
-        let status = command.status();
+        let status = process.status();
         interrupts.exits_client.store(true, Ordering::Release);
         status.map(|status| outcome(&self.command, status)).map_err(to_error)
     }
@@ -153,12 +154,12 @@ impl Program {
             (&["--before-force"], global.before_force.map(|attempts| attempts.to_string().into())),
             (&["--log", "--debug"], global.log.clone().map(Into::into)),
         ];
-        let unset = all.into_iter().filter(|(names, _)| !line_sets(names));
-        unset.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
+        let inherited = all.into_iter().filter(|(names, _)| !line_sets(names));
+        inherited.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
     }
 }
 
-/// Maps the exit status of a command to the exit code of a piped session.
+/// Maps the exit status of a command to the exit code that its line contributes to a piped session.
 fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
     let is_long_running =

@@ -1,4 +1,4 @@
-//! Addresses and ids are validated before they are accepted, and errors report the real cause instead of timing out.
+//! Addresses and ids are validated before they are accepted. A command reports the real cause instead of timing out.
 
 use crate::{
     bad_input::assert_command_refused,
@@ -30,7 +30,7 @@ fn malformed_endpoint_is_refused() {
 }
 
 #[test]
-fn wrong_port_is_reported_before_the_timeout() {
+fn wrong_port_is_reported_without_waiting_for_the_timeout() {
     let mut cluster = Cluster::prepare(1, "");
     let metrics = std::net::SocketAddr::from((cluster.addresses[0], 7500));
     cluster.start_member_with_setup(0, &format!("export IOS_METRICS={metrics}"));
@@ -84,7 +84,7 @@ fn move_to_an_unusable_address_is_refused() {
     cluster.ios(&["health", "--wait"]);
     other.leader();
     let before = cluster.ios(&["cluster", "show"]);
-    for (port, address, cause) in [
+    for (flag, address, cause) in [
         ("--peer", "nowhere.invalid:7100".to_owned(), "cannot be resolved"),
         ("--peer", "0.0.0.0:7100".to_owned(), "nobody can connect"),
         ("--peer", cluster.client_address(1).to_string(), "its `client` address too"),
@@ -93,7 +93,7 @@ fn move_to_an_unusable_address_is_refused() {
         ("--client", other.client_address(0).to_string(), "another cluster"),
         ("--etcd", cluster.client_address(0).to_string(), "n0 serves clients there"),
     ] {
-        assert_command_refused(&mut cluster.command(&["member", "move", "1", port, &address]), 4, &[cause, "--force"]);
+        assert_command_refused(&mut cluster.command(&["member", "move", "1", flag, &address]), 4, &[cause, "--force"]);
     }
     assert_eq!(cluster.ios(&["cluster", "show"]), before);
     assert!(cluster.ios(&["member", "move", "1", "--etcd", "nowhere.invalid:1", "--force"]).contains("nowhere"));

@@ -83,8 +83,8 @@ fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
     let (config, host) = (cluster.config(), unique_loopback_address());
     let (config, dir) = (config.display(), data.display());
-    // Even while it waits, a member listens for health probes. So the second process needs addresses of its own, as if
-    // it ran on another machine.
+    // The second process listens for health probes even while it waits. So it needs addresses of its own, as if it ran
+    // on another machine.
     let listen = format!("--listen-client {host}:7200 --http {host}:7300");
     let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {dir} {listen} 2> {}", log.display()));
     eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));

@@ -23,7 +23,7 @@ use std::{
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
 
-fn text(path: &Path) -> &str {
+fn utf8(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
@@ -39,13 +39,13 @@ fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
 
 fn back_up(cluster: &Cluster, options: &[&str]) -> PathBuf {
     let file = cluster.root.path().join("all.ios");
-    cluster.ios(&[&["backup", text(&file)], options].concat());
+    cluster.ios(&[&["backup", utf8(&file)], options].concat());
     file
 }
 
-/// Restores a member of `cluster`, whose directory must be blank.
+/// Restores a member of `cluster`, whose data directory must not hold data yet.
 fn restore(cluster: &Cluster, id: u8, file: &Path, options: &[&str]) -> (String, String, i32) {
-    let mut command = cluster.command(&["restore", text(file), "--id", &id.to_string()]);
+    let mut command = cluster.command(&["restore", utf8(file), "--id", &id.to_string()]);
     printed(command.arg("--data").arg(cluster.data(id)).args(options).output().unwrap())
 }
 
@@ -102,6 +102,7 @@ fn watch_ends_when_its_cluster_is_replaced_by_a_restore() {
     }
 }
 
+/// Grants a lease, and returns its id in hexadecimal.
 fn grant(cluster: &Cluster) -> String {
     cluster.ios(&["lease", "grant", "1000s"]).trim().to_owned()
 }
@@ -114,7 +115,7 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
     let save = |cluster: &Cluster, name: &str| {
         token_and_lease_id(cluster);
         let file = old.root.path().join(name);
-        cluster.ios(&["backup", text(&file)]);
+        cluster.ios(&["backup", utf8(&file)]);
         file
     };
     let (older, newer) = (save(&old, "older"), save(&old, "newer"));
@@ -147,13 +148,13 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
 }
 
 #[test]
-fn a_backup_that_is_ahead_of_the_clock_is_restored_with_a_warning() {
+fn a_backup_whose_revision_is_ahead_of_the_clock_is_restored_with_a_warning() {
     let old = Cluster::start(1, "");
     old.leader();
     let export = old.root.path().join("export");
     let ahead = 1_u64 << 52;
     fs::write(&export, old.ios(&["export"]).replace("\"revision\":1", &format!("\"revision\":{ahead}"))).unwrap();
-    old.ios(&["import", text(&export)]);
+    old.ios(&["import", utf8(&export)]);
     let file = back_up(&old, &[]);
     let mut new = blank(1);
     let (_, errors, exit) = restore(&new, 0, &file, &[]);
@@ -172,7 +173,7 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
     old.ios(&["put", "plain", "1"]);
     old.ios(&["put", "leased", "1", "--lease", &lease]);
     let file = back_up(&old, &[]);
-    assert!(old.ios(&["backup", "inspect", text(&file)]).contains("leases    1, with 1 keys"));
+    assert!(old.ios(&["backup", "inspect", utf8(&file)]).contains("leases    1, with 1 keys"));
 
     let new = restored(1, &file, &[]);
     assert_eq!(new.ios(&["get", "leased"]), "1\n");
@@ -198,9 +199,10 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     let damaged = cluster.root.path().join("damaged.ios");
     let assert_refused = |content: &[u8], why: &str, case: &str| {
         fs::write(&damaged, content).unwrap();
-        let (_, errors, exit) = ios(&cluster, &["backup", "inspect", text(&damaged)]);
+        let (_, errors, exit) = ios(&cluster, &["backup", "inspect", utf8(&damaged)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
     };
+    // The first line of the file ends at this offset.
     let head = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let end = intact.len();
     for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
@@ -213,7 +215,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     }
     assert_refused(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
     assert_refused(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
-    let (_, errors, exit) = ios(&cluster, &["import", text(&file)]);
+    let (_, errors, exit) = ios(&cluster, &["import", utf8(&file)]);
     assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
 
     // Restoring a damaged file creates no data directory.
@@ -222,7 +224,7 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     let (_, errors, exit) = restore(&new, 0, &damaged, &[]);
     assert!(exit == 4 && errors.contains("is cut off: its end is missing") && !new.data(0).exists(), "{errors}");
     // A backup may overwrite only another backup.
-    let (_, errors, exit) = ios(&cluster, &["backup", text(&cluster.config())]);
+    let (_, errors, exit) = ios(&cluster, &["backup", utf8(&cluster.config())]);
     assert!(exit == 2 && errors.contains("exists and is not a backup"), "{errors}");
 }
 
@@ -274,7 +276,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     cluster.kill(leader);
     let file = back_up(&cluster, &[]);
     let keys = |file: &Path| -> u64 {
-        let (text, errors, _) = ios(&cluster, &["backup", "inspect", text(file), "--json"]);
+        let (text, errors, _) = ios(&cluster, &["backup", "inspect", utf8(file), "--json"]);
         let shown: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{errors}"));
         shown["keys"].as_u64().unwrap()
     };
@@ -285,7 +287,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
 
     // Kill the member that is sending the backup. The first line of the backup names that member.
     let file = cluster.root.path().join("other.ios");
-    let mut command = cluster.command(&["backup", text(&file), "--timeout", "20s"]);
+    let mut command = cluster.command(&["backup", utf8(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
     let part = file.with_file_name(format!("other.ios.{}.part", backup.id()));
     let mut sender = None;
@@ -300,7 +302,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
         cluster.kill(sender as u8);
     }
     assert!(backup.wait().unwrap().success());
-    let (text, _, _) = ios(&cluster, &["backup", "inspect", text(&file), "--json"]);
+    let (text, _, _) = ios(&cluster, &["backup", "inspect", utf8(&file), "--json"]);
     assert!(text.contains("\"keys\":101"), "{text}");
     let names = fs::read_dir(cluster.root.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.into_iter().all(|name| !name.to_string_lossy().ends_with(".part")));
@@ -315,10 +317,10 @@ fn stale_backup_works_without_a_quorum() {
     cluster.kill(0);
     cluster.kill(1);
     let file = cluster.root.path().join("stale.ios");
-    let (_, errors, exit) = printed(cluster.command(&["backup", text(&file), "--timeout", "1s"]).output().unwrap());
+    let (_, errors, exit) = printed(cluster.command(&["backup", utf8(&file), "--timeout", "1s"]).output().unwrap());
     assert!(exit == 6 && errors.contains("With --stale, a backup takes what one member has"), "{exit}: {errors}");
     assert!(!file.exists());
-    cluster.ios(&["backup", text(&file), "--stale"]);
+    cluster.ios(&["backup", utf8(&file), "--stale"]);
     assert_eq!(restored(1, &file, &[]).ios(&["get", "a"]), "1\n");
 }
 
@@ -326,7 +328,7 @@ fn stale_backup_works_without_a_quorum() {
 fn a_series_of_backups_keeps_the_newest_ones() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let (_, errors, exit) = ios(&cluster, &["backup", text(&cluster.root.path().join("nothing.ios"))]);
+    let (_, errors, exit) = ios(&cluster, &["backup", utf8(&cluster.root.path().join("nothing.ios"))]);
     assert!(exit == 6 && errors.contains("nothing was ever written"), "{errors}");
     cluster.ios(&["put", "a", "1"]);
     let folder = cluster.root.path().join("backups");
@@ -338,7 +340,7 @@ fn a_series_of_backups_keeps_the_newest_ones() {
         names
     };
     let file = folder.join("all.ios");
-    let mut command = cluster.command(&["backup", text(&file), "--every", "1s", "--keep", "2"]);
+    let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s", "--keep", "2"]);
     let mut series = command.stdout(Stdio::null()).spawn().unwrap();
     eventually("there are two", || names().len() == 2);
     let first = names();
@@ -346,7 +348,7 @@ fn a_series_of_backups_keeps_the_newest_ones() {
     series.kill().unwrap();
     series.wait().unwrap();
     let last = names().pop().unwrap();
-    cluster.ios(&["backup", text(&file), "--keep", "1"]);
+    cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
     assert!(names().len() == 1 && names()[0] >= last, "{:?}", names());
 }
 
@@ -367,13 +369,14 @@ fn names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Runs a shell command line in the cluster's directory, and returns its output and exit code.
+/// Runs a shell command line in the cluster's directory, and returns its output and exit code. In the line, `IOS`
+/// stands for the program.
 fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
-    // The script must fail even if `ios` fails inside a pipeline. `sh` might lack `pipefail`, so a marker file records
-    // the failure.
+    // A failure of `ios` must fail the script, even inside a pipeline. `sh` might lack `pipefail`, so a marker file
+    // records the failure.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
     let (output, errors, exit) = printed(shell.args(["-ec", &script]).output().unwrap());
     (output + &errors, exit)
@@ -439,7 +442,7 @@ fn interrupted_backup_leaves_no_partial_file() {
     let file = folder.join("all.ios");
     let has_partial_file = || names(&folder).iter().any(|name| name.ends_with(".part"));
     for signal in [Signal::TERM, Signal::KILL] {
-        let mut command = cluster.command(&["backup", text(&file), "--every", "1s"]);
+        let mut command = cluster.command(&["backup", utf8(&file), "--every", "1s"]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
         let send = |signal| kill_process(Pid::from_child(&backup), signal).unwrap();
         eventually("it is paused in the middle of a backup", || {
@@ -456,7 +459,7 @@ fn interrupted_backup_leaves_no_partial_file() {
     }
     fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "of a power failure").unwrap();
     fs::write(folder.join("film.1.part"), "of another program").unwrap();
-    cluster.ios(&["backup", text(&file), "--keep", "1"]);
+    cluster.ios(&["backup", utf8(&file), "--keep", "1"]);
     let remaining = names(&folder);
     assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
@@ -477,7 +480,8 @@ fn backup_page_commands_work() {
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stdout));
         String::from_utf8(output.stdout).unwrap()
     };
-    // Ids, dates and sizes differ between runs, so they are left out of the comparison. Revisions are compared.
+    // Ids, dates and sizes differ between runs, so words with digits are left out of the comparison. Single
+    // digits, such as the revisions, are compared.
     let is_stable = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit()) || word.len() == 1;
     let stable_words = |text: &str| text.split_whitespace().filter(is_stable).collect::<Vec<_>>().join(" ");
     for (command, expected) in transcript(PAGE) {
@@ -489,7 +493,7 @@ fn backup_page_commands_work() {
     let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
     let [periodic_backup, restore, _serve] = commands[..] else { panic!("other commands than expected: {commands:?}") };
     for id in 0..3 {
-        let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", text(&new.data(id)));
+        let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", utf8(&new.data(id)));
         run(&new, &line);
         new.start_member(id);
     }
@@ -519,7 +523,7 @@ fn run_with_size_limit(command: &Command) -> Output {
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
     let (cluster, directory) = (cluster_with_large_value(), tempfile::tempdir().unwrap());
     let (_, errors, exit) =
-        printed(run_with_size_limit(&cluster.command(&["backup", text(&directory.path().join("x"))])));
+        printed(run_with_size_limit(&cluster.command(&["backup", utf8(&directory.path().join("x"))])));
     assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
@@ -538,7 +542,7 @@ fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
 }
 
 #[test]
-fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_restore() {
+fn waiting_lock_leader_and_register_commands_end_when_their_cluster_is_replaced_by_a_restore() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -574,9 +578,9 @@ fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_rest
 fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
     let (old, mut new) = (cluster_with_large_value(), blank(1));
     let (file, data) = (back_up(&old, &[]), new.data(0));
-    let interrupted = run_with_size_limit(&new.command(&["restore", text(&file), "--id", "0", "--data", text(&data)]));
+    let interrupted = run_with_size_limit(&new.command(&["restore", utf8(&file), "--id", "0", "--data", utf8(&data)]));
     assert!(!interrupted.status.success());
-    let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", text(&data)]);
+    let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", utf8(&data)]);
     assert!(exit == 2 && errors.contains("`ios restore` again") && !errors.contains("--init"), "{exit}: {errors}");
     assert_eq!(restore(&new, 0, &file, &[]).2, 0);
     new.start_member(0);

@@ -138,10 +138,10 @@ fn a_data_directory_that_is_missing_blank_or_foreign_is_refused() {
 #[test]
 fn a_data_directory_of_another_node_or_cluster_is_refused() {
     let cluster = Cluster::prepare(2, "");
-    let serve = |config: &Path, id: &str, data: u8| {
+    let serve = |config: &Path, id: &str, data_of: u8| {
         let mut command = Command::new(IOS);
         clean(&mut command);
-        command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data));
+        command.args(["serve", "--id", id]).arg("--config").arg(config).arg("--data").arg(cluster.data(data_of));
         command
     };
     assert_command_refused(&mut serve(&cluster.config(), "0", 1), 10, &["n1"]);
@@ -236,8 +236,8 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
 }
 
 /// Acts as a member for two connections, but answers only `Body::Members`. Returns the number of unanswered requests.
-fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
-    let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
+fn answer_members_only(listener: &TcpListener, addresses: &[&str]) -> usize {
+    let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(addresses.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterInfo { id: ClusterId(1), members: 3, quorum: 2 });
     let mut other_requests = 0;
     for socket in listener.incoming().take(2) {
@@ -264,9 +264,9 @@ fn unanswered_transfer_is_not_retried() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let endpoints = format!("{closed},{},{}", silent.local_addr().unwrap(), other.local_addr().unwrap());
     let words = ["outcome unknown", &silent.local_addr().unwrap().to_string(), "ios status"];
-    let members: Vec<&str> = endpoints.split(',').collect();
+    let addresses: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
-        let fake_member = scope.spawn(|| answer_members_only(&silent, &members));
+        let fake_member = scope.spawn(|| answer_members_only(&silent, &addresses));
         assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "300ms"], 5, &words);
         assert_eq!(fake_member.join().unwrap(), 1);
     });
@@ -280,7 +280,7 @@ fn unanswered_transfer_is_not_retried() {
 }
 
 #[test]
-fn garbage_on_both_ports_only_closes_its_connections() {
+fn garbage_on_the_peer_or_client_port_closes_only_the_connection_that_sent_it() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");

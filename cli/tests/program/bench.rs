@@ -24,7 +24,7 @@ fn one_member_cluster() -> Cluster {
     cluster
 }
 
-/// The number of operations of a kind, `put` or `get`.
+/// The number of successful operations of a kind, `put` or `get`.
 fn count(run: &Value, kind: &str) -> u64 {
     let kinds = run["latency"].as_array().unwrap();
     kinds.iter().find(|row| row["name"] == kind).unwrap()["count"].as_u64().unwrap()
@@ -80,7 +80,7 @@ fn read_ratio_and_read_mode_match_the_options() {
         let (gets, puts) = (count(&run, "get"), count(&run, "put"));
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
-    // The member refuses these reads, which shows that the read mode reached it. Refused reads do not count as
+    // The member refuses participant reads, which shows that it was told the read mode. Refused reads do not count as
     // throughput.
     let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
     let (refused, done) = (run["not_done"].as_u64().unwrap(), run["done"].as_u64().unwrap());
@@ -171,8 +171,8 @@ fn a_workload_file_sets_the_options_and_flags_override_it() {
     assert_eq!((count(&run, "put"), count(&run, "get")), (0, 20));
 
     fs::write(cluster.root.path().join("workload.conf"), "[config]\nkeySise = 7\n").unwrap();
-    let output = cluster.command(&["bench", "run", "--workload", "workload.conf"]);
-    let output = { output }.current_dir(cluster.root.path()).output().unwrap();
+    let command = cluster.command(&["bench", "run", "--workload", "workload.conf"]);
+    let output = { command }.current_dir(cluster.root.path()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(stderr, "ios: workload.conf:2: unknown key \"keySise\" in [config]; did you mean \"keySize\"?\n");
@@ -196,7 +196,7 @@ fn servers_on_this_machine_are_found_and_their_processor_time_is_counted() {
 }
 
 #[test]
-fn a_sweep_has_a_row_for_each_number_of_clients_and_needs_no_cluster() {
+fn bench_sweep_has_a_row_for_each_number_of_clients_and_starts_its_own_cluster() {
     let root = tempfile::tempdir().unwrap();
     let sweep = ["bench", "sweep", "--clients-min", "1", "--clients-max", "9", "--clients-step", "4"];
     let rest = ["--requests", "40", "--warm-up", "0s", "--nodes", "1", "--csv", "."];

@@ -1,4 +1,4 @@
-//! The lifetime of child processes: none outlives its lock, or the `ios` command that started it.
+//! The lifetime of child processes: none outlives the lock that it runs under, or the `ios` command that started it.
 //!
 //! The *holder* is the `ios lock` process. The *guard* is its child process, which runs the user's command.
 
@@ -56,7 +56,7 @@ fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &RunningCommand)) -> 
 }
 
 #[test]
-fn descendants_end_before_the_lock_is_released() {
+fn lock_is_released_only_after_all_descendants_have_ended() {
     let end = |cluster: &mut Cluster, _: &RunningCommand| fs::write(cluster.root.path().join("end"), "").unwrap();
     let (_cluster, mut holder) = assert_no_job_survives(end);
     assert_eq!(holder.exit_code(), Some(0));
@@ -104,7 +104,7 @@ fn the_command_ends_when_holder_and_guard_are_killed_together() {
 }
 
 #[test]
-fn unrefreshed_lock_sends_sigterm_and_fails() {
+fn holder_that_cannot_refresh_its_lock_sends_sigterm_and_fails() {
     let (mut cluster, _) = one_member();
     let script = "trap 'echo > terminated; exit 0' TERM; echo > held; sleep 60 & wait";
     let mut holder = RunningCommand::start(
@@ -139,7 +139,7 @@ fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
 
 #[test]
 fn unrunnable_command_fails_before_waiting_for_the_lock() {
-    // No member is running, so a command that started to wait would never end.
+    // No member is running, so if `ios` started to wait for the lock, it would never end.
     let cluster = Cluster::prepare(1, "");
     let root = cluster.root.path();
     fs::write(root.join("plain"), "").unwrap();
@@ -196,12 +196,12 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
         let mut watch = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", script]);
         wait_for_pids(&cluster, 1);
         cluster.ios(&["put", "conf/a", "1"]);
-        let [service, job] = wait_for_pids(&cluster, 2)[..] else { panic!("expected two runs") };
+        let [daemon, job] = wait_for_pids(&cluster, 2)[..] else { panic!("expected two runs") };
         watch.signal(signal);
         assert_eq!(watch.exit_code(), None);
         eventually("the job ends", || !is_running(&job));
-        assert!(is_running(&service));
-        kill_process(service, Signal::KILL).unwrap();
+        assert!(is_running(&daemon));
+        kill_process(daemon, Signal::KILL).unwrap();
     }
 }
 

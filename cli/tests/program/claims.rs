@@ -1,4 +1,4 @@
-//! `ios lock` and related commands against real members. A lock is exclusive while its command runs.
+//! `ios lock` and related commands against real members. Nobody else gets a lock while the holder's command runs.
 
 use crate::fixture::{Cluster, assert_success, eventually, pages::transcript};
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// A running `ios` command. Dropping it kills the process.
+/// A running `ios` command, and the file that receives its standard error. Dropping it kills the process.
 pub struct RunningCommand(pub Child, tempfile::NamedTempFile);
 
 impl RunningCommand {
@@ -34,10 +34,12 @@ impl RunningCommand {
         fs::read_to_string(self.1.path()).unwrap()
     }
 
+    /// Waits until standard error contains this text.
     pub fn wait_for_notice(&self, text: &str) {
         eventually(text, || self.stderr().contains(text));
     }
 
+    /// Waits until the process ends. Returns `None` if a signal has killed it.
     pub fn exit_code(&mut self) -> Option<i32> {
         eventually("the process ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
@@ -54,7 +56,7 @@ impl Drop for RunningCommand {
     }
 }
 
-/// A command that runs in the cluster's directory. The cluster's options are inserted before any `--`.
+/// A command that runs in the cluster's directory. `--config` follows the first argument, so it precedes any `--`.
 pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = cluster.command(&arguments[..1]);
     command.args(&arguments[1..]).current_dir(cluster.root.path());
@@ -67,7 +69,7 @@ pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     (running.exit_code().expect("the command is not killed by a signal"), running.stderr())
 }
 
-/// Waits until a file in the cluster's directory has `count` lines, and returns its lines.
+/// Waits until a file in the cluster's directory has at least `count` lines, and returns them all.
 pub fn wait_for_lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
     let read = || fs::read_to_string(cluster.root.path().join(file)).unwrap_or_default();
     eventually(&format!("{file} has {count} lines"), || read().matches('\n').count() >= count);
@@ -106,7 +108,7 @@ fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
 }
 
 #[test]
-fn command_of_a_dead_holder_ends_before_the_next_acquires() {
+fn command_of_a_killed_or_suspended_holder_has_ended_when_the_next_holder_starts() {
     let (cluster, file) = one_member();
     for signal in [Signal::KILL, Signal::STOP] {
         let _ = fs::remove_file(&file);
@@ -140,8 +142,8 @@ fn sigterm_ends_a_suspended_command() {
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
     let mut holder = RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
     eventually("the command is stopped", || {
-        let process = fs::read_to_string(&file).unwrap_or_default();
-        let state = fs::read_to_string(format!("/proc/{}/stat", process.trim())).unwrap_or_default();
+        let pid = fs::read_to_string(&file).unwrap_or_default();
+        let state = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         state.contains(") T ")
     });
     holder.signal(Signal::TERM);
@@ -227,7 +229,7 @@ fn a_shorter_period_applies_at_once() {
 }
 
 #[test]
-fn lock_value_identifies_its_holder_but_omits_the_arguments() {
+fn lock_value_identifies_the_holder_but_omits_the_arguments_of_its_command() {
     let (cluster, _) = one_member();
     for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
         let holder = RunningCommand::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());

@@ -46,17 +46,17 @@ fn assert_serves_all_protocols(address: SocketAddr) {
     assert_eq!(range(address).unwrap().kvs[0].value, "1");
     assert_eq!(get(address, "/keys/a"), (200, "1".to_owned()));
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
-    for path in ["GET /keys/a", "POST /v3/kv/range"] {
-        assert_eq!(ask(address, path, "Origin: http://evil.example\r\n", b"").0, 403, "{path} from another origin");
+    for line in ["GET /keys/a", "POST /v3/kv/range"] {
+        assert_eq!(ask(address, line, "Origin: http://evil.example\r\n", b"").0, 403, "{line} from another origin");
     }
 }
 
-/// Starts a one-member cluster that stores the key `a`. The member gets an extra address for each configuration
-/// key in `address_keys`, on ports from 7201 upwards.
-fn start(address_keys: &[&str]) -> Cluster {
+/// Starts a one-member cluster that stores the key `a`. The member gets an extra address for each setting
+/// in `address_settings`, on ports from 7201 upwards.
+fn start(address_settings: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare_with_config(1, |hosts| {
-        let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(address_keys.iter().copied().zip(7201..));
-        let addresses: String = ports.map(|(key, port)| format!("{key} = \"{}:{port}\"\n", hosts[0])).collect();
+        let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(address_settings.iter().copied().zip(7201..));
+        let addresses: String = ports.map(|(name, port)| format!("{name} = \"{}:{port}\"\n", hosts[0])).collect();
         format!("[[member]]\nid = 0\n{addresses}")
     });
     cluster.start_member(0);

@@ -48,8 +48,8 @@ fn session_ttl_and_history_limit_apply_at_all_members() {
         || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Span::secs(3600)),
     );
     ["1", "2", "3"].into_iter().for_each(|value| _ = cluster.ios(&["put", "a", value]));
-    let old = cluster.command(&["get", "a", "--at", "1"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&old.stderr).contains("compacted"), "{old:?}");
+    let old_read = cluster.command(&["get", "a", "--at", "1"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"), "{old_read:?}");
     let shorter = cluster.command(&["cluster", "set", "session_ttl=60s"]).output().unwrap();
     assert!(String::from_utf8_lossy(&shorter.stderr).contains("may only grow"), "{shorter:?}");
 }

@@ -21,7 +21,7 @@ fn stdout_of(output: &Output) -> String {
 fn every_preset_starts_a_working_cluster() {
     for preset in ["simple", "delegated", "fpaxos"] {
         let example = stdout_of(&config(&["example", "--preset", preset], &[]));
-        // Only the example's settings are used. `Cluster` adds the members, with this test's addresses.
+        // Only the part of the example above its members is used. `Cluster` adds members with this test's addresses.
         let settings = example.split_once("[[member]]").unwrap().0;
         let cluster = Cluster::start(3, settings);
         cluster.leader();
@@ -70,7 +70,7 @@ fn prototype_config(addresses: &[Ipv4Addr]) -> String {
 }
 
 #[test]
-fn a_file_of_the_prototype_is_refused_with_the_command_that_converts_it() {
+fn a_file_of_the_go_prototype_is_refused_and_the_error_names_the_command_that_converts_it() {
     let mut cluster = Cluster::prepare_with_config(3, |addresses| {
         let directory = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| {
@@ -117,7 +117,7 @@ fn converting_never_overwrites_a_file() {
 
 #[test]
 fn an_example_has_a_member_on_each_host() {
-    let example = |line: &str| {
+    let peers_or_error = |line: &str| {
         let mut command = Command::new(IOS);
         clean(&mut command);
         let output = command.args(["config", "example"]).args(line.split(' ')).output().unwrap();
@@ -127,12 +127,12 @@ fn an_example_has_a_member_on_each_host() {
         }
         text.lines().filter_map(|line| line.strip_prefix("peer = ")).collect::<String>().replace('"', " ")
     };
-    assert_eq!(example("--host a,b,c"), " a:8090  b:8090  c:8090 ");
-    assert_eq!(example("--host a,::1 --host a -n 3"), " a:8090  [::1]:8090  a:8091 ");
-    assert_eq!(example("--host a -n 2"), " a:8090  a:8091 ");
-    assert!(example("--host a,b -n 3").contains("2 hosts for 3 members"));
+    assert_eq!(peers_or_error("--host a,b,c"), " a:8090  b:8090  c:8090 ");
+    assert_eq!(peers_or_error("--host a,::1 --host a -n 3"), " a:8090  [::1]:8090  a:8091 ");
+    assert_eq!(peers_or_error("--host a -n 2"), " a:8090  a:8091 ");
+    assert!(peers_or_error("--host a,b -n 3").contains("2 hosts for 3 members"));
     for wrong in ["--host a:8090,b", "--host a,,b", "--host http://a"] {
-        assert!(example(wrong).contains("without a scheme or a port"), "{wrong}");
+        assert!(peers_or_error(wrong).contains("without a scheme or a port"), "{wrong}");
     }
 }
 

@@ -47,12 +47,12 @@ fn every_command_in_deploy_is_valid() {
 
 #[test]
 fn clusters_replace_lost_disks_and_never_bootstrap_on_restart() {
-    for (name, settings, setting) in [
+    for (name, settings_file, setting) in [
         ("docker-compose.yml", "ios-compose.toml", "\nreplace = \"auto\"\n"),
         ("statefulset.yaml", "statefulset.yaml", "\n    replace = \"auto\"\n"),
         ("ios.service", "ios.service", "\nEnvironment=IOS_NODE_REPLACE=auto\n"),
     ] {
-        assert!(read(settings).contains(setting) && !read(name).contains("--init"), "{name}");
+        assert!(read(settings_file).contains(setting) && !read(name).contains("--init"), "{name}");
     }
 }
 

@@ -69,10 +69,10 @@ fn temporary_data_is_announced_and_removed() {
 fn data_of_a_manually_restarted_member_is_kept() {
     let dev = Dev::start(&[]);
     let root = dev.root();
-    let restart = dev.commands("serve --id 0 ");
-    assert_eq!(restart.len(), 1, "{}", dev.printed);
+    let restart_commands = dev.commands("serve --id 0 ");
+    assert_eq!(restart_commands.len(), 1, "{}", dev.printed);
     kill_process(dev.pid(0), Signal::TERM).unwrap();
-    let member = shell(restart[0]);
+    let member = shell(restart_commands[0]);
     let is_back = || shell(&format!("{IOS} health --endpoints 127.0.0.1:{}", dev.port)).wait_for_success();
     eventually("the member has rejoined", is_back);
     let printed = dev.stop();

@@ -72,7 +72,7 @@ fn doctor_finds_misconfigured_members() {
     cluster.start_member_with_setup(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
     cluster.start_member(1);
     eventually("both members have read the configuration", || (0..2).all(|id| cluster.status(id).is_some()));
-    // The configuration of the third member has another client address for n0.
+    // n2 starts with a configuration that has a different client address for n0.
     let other = config.replace(&cluster.client_address(0).to_string(), "localhost:7200");
     fs::write(cluster.config(), other).unwrap();
     cluster.start_member(2);
@@ -82,7 +82,7 @@ fn doctor_finds_misconfigured_members() {
     fs::write(cluster.config(), config).unwrap();
 
     let found = findings(&cluster);
-    let has_finding = |node: u64, words: &str| found.iter().any(|(at, what)| *at == Some(node) && what.contains(words));
+    let has_finding = |node: u64, words: &str| found.iter().any(|(id, what)| *id == Some(node) && what.contains(words));
     assert!(has_finding(0, "it may open 1000 files, but "), "{found:?}");
     assert!(has_finding(0, "a power loss destroys writes"), "{found:?}");
     assert!(has_finding(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");

@@ -47,7 +47,7 @@ fn doctor_advice_heals_the_cluster() {
         [("client", Cluster::client_address as fn(&Cluster, u8) -> SocketAddr), ("peer", Cluster::peer_address)]
     {
         let mut advised = AdvisedCluster::new();
-        // All other members connect to the member with the lowest id, so its port matters most.
+        // All other members connect to the member with the lowest id, so a wrong port matters most at n0.
         advised.cluster.kill(0);
         let old_address = address_of(&advised.cluster, 0);
         advised.move_member(0, old_address, &format!("{}:7999", old_address.ip()));
@@ -64,7 +64,7 @@ fn doctor_advice_heals_a_hung_member() {
     let mut advised = AdvisedCluster::new();
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);
-    // `ios health` must not spend its whole timeout on the hung member. It needs time for a commit too, or it would
+    // `ios health` must not spend its whole timeout on the hung member. If it had no time left for a commit, it would
     // report the other members as unhealthy.
     let health = || advised.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));

@@ -56,8 +56,8 @@ fn import_copies_keys_changes_and_leases() {
     let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(keys(&from), keys(&to));
     // A client with a cached etcd revision gets an error, and must read again.
-    let old = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
-    assert!(String::from_utf8_lossy(&old.stderr).contains("compacted"));
+    let old_read = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
+    assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn an_interrupted_import_can_be_restarted() {
     let mut import = Import::start(&to, &source, &["--replace", "--json"]);
     import.expect("3 keys are copied");
     let ImportOutput { code, answer, .. } = import.end();
-    let end: serde_json::Value = serde_json::from_str(&answer).unwrap();
-    assert_eq!((code, &end["keys"], &end["etcd_revision"]), (Some(0), &3.into(), &revision(&from).into()));
+    let summary: serde_json::Value = serde_json::from_str(&answer).unwrap();
+    assert_eq!((code, &summary["keys"], &summary["etcd_revision"]), (Some(0), &3.into(), &revision(&from).into()));
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn import_errors_state_their_cause() {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
     let unused_host = unique_loopback_address();
-    for (source, expected, text) in [
+    for (source, expected_code, text) in [
         (format!("http://{unused_host}:1"), 6, "etcd: Connection refused"),
         (format!("https://{unused_host}:1"), 2, "needs --cacert"),
         (format!("ftp://{unused_host}:1"), 2, "begins with http:// or https://"),
@@ -111,7 +111,7 @@ fn import_errors_state_their_cause() {
         (format!("http://{}", to.peer_address(0)), 6, "etcd: "),
     ] {
         let (code, printed) = run_import(&source);
-        assert!(code == Some(expected) && printed.contains(text), "{source}: {code:?} {printed}");
+        assert!(code == Some(expected_code) && printed.contains(text), "{source}: {code:?} {printed}");
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longer than the 5 seconds within which even a member without a leader answers.
+/// Even a member without a leader answers within 5 seconds. This timeout is longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A watch that is idle for this long is reopened at another member.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,11 +47,13 @@ fn put(members: &[SocketAddr], value: &str) {
 struct WatchState {
     /// The version of the key, which equals the number of events seen.
     version: u64,
+    /// The revision of the last event.
     revision: u64,
     /// The highest revision that a progress notification has reported.
     progress_revision: u64,
 }
 
+/// Parses a 64-bit integer of etcd's JSON, which is a string. A missing one is 0.
 fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }
@@ -87,7 +89,7 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
         let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
         // Each message is one line. The lines between them are HTTP chunk lengths.
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
-            // The last line before a member dies may be incomplete.
+            // If the member dies, its last line may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };
             let before = seen.progress_revision;
             if seen.process(&message["result"]) {

@@ -55,7 +55,7 @@ fn garbage_and_slow_senders_block_no_other_client() {
     let (_cluster, address) = start_one_member();
     let mut slow = connect(address);
     slow.write_all(b"GET /livez HTT").unwrap();
-    for (bytes, status) in [
+    for (bytes, code) in [
         (&b"\x00\xff\xfe garbage\r\n\r\n"[..], 400),
         (b"{\"ClientID\":\"a\"}\n\r\n\r\n", 400),
         (b"GET /livez HTTP/1.1\r\n\r\n", 400),
@@ -63,7 +63,7 @@ fn garbage_and_slow_senders_block_no_other_client() {
         (b"POST /request HTTP/1.1\r\nHost: h\r\nContent-Length: 99999999\r\n\r\n", 413),
         (b"GET /request/get/%zz HTTP/1.0\r\n\r\n", 400),
     ] {
-        assert_eq!(split(&exchange(address, bytes)).0, status, "{}", String::from_utf8_lossy(bytes));
+        assert_eq!(split(&exchange(address, bytes)).0, code, "{}", String::from_utf8_lossy(bytes));
     }
     let endless = [b"GET /".to_vec(), vec![b'a'; 200_000]].concat();
     assert_eq!(split(&exchange(address, &endless)).0, 431);
@@ -139,7 +139,7 @@ fn keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn trailing_newline_is_not_stored() {
+fn trailing_newline_of_a_text_command_is_not_stored() {
     let (_cluster, address) = start_one_member();
     assert_eq!(status(address, "POST /request", "", b"update C 1\r\n"), 200);
     assert_eq!(get(address, "/keys/C"), (200, "1".to_owned()));
@@ -157,12 +157,12 @@ fn cross_site_browser_requests_are_refused() {
         // A form or a simple request from another site, by a browser that sends no Sec-Fetch-Site.
         &format!("Host: {address}\r\nContent-Type: text/plain\r\nOrigin: http://evil.example\r\n"),
     ] {
-        let post = |line: &str| format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n");
+        let head = |line: &str| format!("{line} HTTP/1.1\r\n{headers}Connection: close\r\n");
         let printed =
-            exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", post("POST /request")).as_bytes());
+            exchange(address, format!("{}Content-Length: 10\r\n\r\n{write}", head("POST /request")).as_bytes());
         assert_eq!(split(&printed).0, 403, "{headers}");
         for line in ["PUT /keys/C", "GET /keys/C", "GET /request/get/C"] {
-            assert_eq!(split(&exchange(address, format!("{}\r\n", post(line)).as_bytes())).0, 403, "{line} {headers}");
+            assert_eq!(split(&exchange(address, format!("{}\r\n", head(line)).as_bytes())).0, 403, "{line} {headers}");
         }
     }
     assert_eq!(cluster.ios(&["count"]), "0\n");
@@ -192,7 +192,7 @@ fn chunked_bodies_and_expect_continue_work() {
     socket.write_all(b"4\r\none \r\n3\r\ntwo\r\n0\r\n\r\n").unwrap();
     expect(&mut socket, "HTTP/1.1 200 OK\r\n");
     assert_eq!(cluster.ios(&["get", "C"]), "one two\n");
-    // Absolute URLs and OPTIONS, which every HTTP server has to support.
+    // Every HTTP server has to support absolute URLs and OPTIONS.
     assert_eq!(get(address, &format!("http://{address}/keys/C")), (200, "one two".to_owned()));
     let (code, head, _) = ask(address, "OPTIONS /keys/C", "", b"");
     assert!(code == 200 && head.contains("\r\nAllow: GET, HEAD, PUT, DELETE, OPTIONS\r\n"), "{head}");

@@ -96,7 +96,7 @@ fn a_directory_without_data_is_refused() {
     let (code, text) = ios(&["init", "--data"], &data);
     assert_eq!(code, 0, "{text}");
     assert_eq!(ios(&["fsck"], &data).0, 0);
-    // Damages every copy of the identity, because one damaged copy would look like an interrupted update.
+    // Damages every copy of the identity. If only one were damaged, that would look like an interrupted update.
     let identity = data.join("identity");
     let mut bytes = fs::read(&identity).unwrap();
     (0..5).for_each(|slot| bytes[slot * 4096 + 40] ^= 0xff);

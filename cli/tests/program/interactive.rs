@@ -48,6 +48,7 @@ fn one_member_cluster() -> Cluster {
     cluster
 }
 
+/// Runs a command with `lines` as its standard input. Returns its standard output and exit code.
 fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
@@ -115,7 +116,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.type_in("lock job -- echo \"the lock is held\"\r");
     terminal.expect("\nthe lock is held\nEnter command: ");
     terminal.type_in("help\r");
-    // Waits for the next prompt, because the terminal driver would consume a Ctrl-D typed earlier.
+    // Waits for the next prompt. If Ctrl-D were typed before it appears, the terminal driver would consume the key.
     terminal.expect("help, exit: this text, the end\n\nEnter command: ");
     terminal.type_in("\u{4}");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
@@ -173,16 +174,16 @@ fn the_tab_key_completes_keys_folder_by_folder() {
     cluster.ios(&["txn", &format!("{many}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
     terminal.expect("Enter command: ");
-    for (keys, shown) in [
+    for (keystrokes, shown) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
-        // Completion fetches only the first keys, which all continue with `a`. It must not insert that `a`, because
-        // `conf/many/b` exists too.
+        // Completion fetches only the first keys of `conf/many/`, whose names all start with `a`. It must not insert
+        // that `a`, because `conf/many/b` exists too.
         ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
         ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
     ] {
-        terminal.type_in(keys);
+        terminal.type_in(keystrokes);
         terminal.expect(&format!("{shown}Enter command: "));
     }
     terminal.type_in("get conf/\t\t");
@@ -231,6 +232,7 @@ fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     assert_success(&ios("put KEY VALUE --lease LEASE").output().unwrap());
     assert_eq!(ios("ls").output().unwrap().stdout, [key, b", ", value, b"\n"].concat());
     assert_eq!(ios("get KEY --raw").output().unwrap().stdout, value);
+    // From here on, `key` and `value` are the escaped forms. `value` is only the part before the newline.
     let (key, value) = (r"k\x1b]0;x\x07\xff", r"v\x1b[2J\u009b\r");
     for (line, shown) in [
         ("ls", format!("{key}, {value}\\nforged\n")),
@@ -287,11 +289,11 @@ impl Terminal {
         session.env("TERM", "xterm").env("HOME", home).stdin(slave()).stdout(slave()).stderr(slave());
         let child = session.spawn().unwrap();
         let keyboard = File::from(master);
-        let mut screen = keyboard.try_clone().unwrap();
+        let mut output = keyboard.try_clone().unwrap();
         let (sender, output_receiver) = channel();
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
-            while let Ok(read) = screen.read(&mut bytes) {
+            while let Ok(read) = output.read(&mut bytes) {
                 if sender.send(bytes[..read].to_vec()).is_err() {
                     return;
                 }
@@ -300,8 +302,8 @@ impl Terminal {
         Self { child, keyboard, output_receiver, recorded_output: Vec::new() }
     }
 
-    fn type_in(&mut self, keys: &str) {
-        self.keyboard.write_all(keys.as_bytes()).unwrap();
+    fn type_in(&mut self, keystrokes: &str) {
+        self.keyboard.write_all(keystrokes.as_bytes()).unwrap();
     }
 
     /// Waits until the screen shows this text, then returns and clears the recorded output.
@@ -329,7 +331,7 @@ impl Drop for Terminal {
 }
 
 /// The text that a terminal would show. Supports only the control sequences that the line editor uses: moving the
-/// cursor within the last line, and erasing from the cursor on.
+/// cursor within the last line, and erasing everything from the cursor onwards.
 fn screen(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut lines: Vec<Vec<char>> = vec![Vec::new()];

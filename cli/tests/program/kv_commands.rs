@@ -23,8 +23,8 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     std::thread::scope(|scope| {
-        // The input is written from a thread, because the command may exit without reading it, or block until its
-        // answers are read.
+        // The input is written from a thread, because the command may exit without reading the input, or block until
+        // its answers are read.
         scope.spawn(move || _ = stdin.write_all(input));
         child.wait_with_output().unwrap()
     })
@@ -72,7 +72,7 @@ fn binary_values_round_trip_through_files_and_pipes() {
 }
 
 #[test]
-fn failed_output_is_an_error() {
+fn failure_to_write_to_standard_output_is_an_error() {
     let cluster = one_member_cluster();
     cluster.ios(&["put", "key", "value"]);
     let full = File::options().write(true).open("/dev/full").unwrap();
@@ -152,8 +152,8 @@ fn paginated_list_is_consistent() {
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
-    // `a` and `z` are on the first and the last page, and always have equal values. The thread ends when the `writer`
-    // process does.
+    // `a` is on the first page and `z` on the last, and they always have equal values. The thread ends when the
+    // `writer` process does.
     let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen_values = Vec::new();
     while seen_values.len() < 3 {
@@ -265,7 +265,7 @@ fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() 
 }
 
 #[test]
-fn leader_export_and_recover_print_json() {
+fn the_commands_leader_export_and_recover_print_json() {
     let mut cluster = one_member_cluster();
     let json = |text: &str| serde_json::from_str::<serde_json::Value>(text.lines().next().unwrap()).unwrap();
     let no_leader = run(&cluster, &["leader", "e", "-o", "json"], b"");

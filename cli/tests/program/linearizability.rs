@@ -1,5 +1,5 @@
 //! Linearizability under failures: eight clients use three members that are repeatedly killed and paused. The clients'
-//! history is linearizable, and no acknowledged write is lost after all three members are killed at once.
+//! history is linearizable, and no acknowledged write is lost when all three members are killed at once.
 
 use crate::fixture::{Cluster, TIMEOUT, eventually};
 use iosdb_checker::{
@@ -135,6 +135,7 @@ impl Clients {
 
 /// One client with its part of the history.
 struct Worker {
+    /// The id of this client in the history.
     number: u64,
     client: Driver,
     clock: Clock,

@@ -19,7 +19,8 @@ pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     (lost, leader)
 }
 
-/// Checks that `lost` and `leader` both vote: the cluster still commits after the third member is killed.
+/// Checks that the member `lost`, which has a disk again, and `leader` both vote: the cluster still commits after the
+/// third member is killed.
 pub fn assert_both_vote(cluster: &mut Cluster, lost: u8, leader: u8) {
     cluster.kill(3 - lost - leader);
     cluster.ios(&["put", "a", "2"]);
@@ -49,7 +50,7 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // If the `JOINING` file remained, this disk would try to become a voter again after a later replacement.
+    // If the `JOINING` file remained and this disk were replaced later, it would try to become a voter again.
     eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
 

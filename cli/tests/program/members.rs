@@ -118,13 +118,13 @@ fn client_discovers_new_members_when_its_only_endpoint_dies() {
 fn every_member_moves_to_other_ports() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
-    // The leader moves last, so that a client can stay on its first connection until then.
+    // The leader moves last, so that a client can keep its first connection until the last move.
     let leader = cluster.leader();
     let idle = Store::new(cluster.client_addresses(), Duration::from_secs(10)).unwrap();
     idle.put(b"idle", b"before").unwrap();
     for id in [(leader + 1) % 3, (leader + 2) % 3, leader] {
         let old = [cluster.peer_address(id), cluster.client_address(id)];
-        let [peer, client] = old.map(|old| format!("{}:{}", old.ip(), old.port() + 1));
+        let [peer, client] = old.map(|address| format!("{}:{}", address.ip(), address.port() + 1));
         let printed = cluster.ios(&["member", "move", &id.to_string(), "--peer", &peer, "--client", &client]);
         assert!(printed.contains(&peer) && printed.contains(&client), "{printed}");
         cluster.kill(id);
@@ -135,7 +135,7 @@ fn every_member_moves_to_other_ports() {
     load.finish(&cluster);
     idle.put(b"idle", b"after").unwrap();
 
-    // If a member's address changes without `ios member move`, the doctor advises that command.
+    // If a member's address changes without `ios member move`, the doctor advises running that command.
     let (old, new) = (format!("{}:7201", cluster.addresses[2]), cluster.client_address(2).to_string());
     cluster.kill(2);
     cluster.edit_config(|text| text.replace(&old, &new));

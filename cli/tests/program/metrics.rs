@@ -1,4 +1,4 @@
-//! `/metrics` of a real member: its format, its values, and the alerts, dashboard and manual that use its names.
+//! `/metrics` of a real member: its format and values, and the metric names in the alerts, dashboard and manual.
 
 use crate::{fixture::http::get, http::start_one_member};
 use std::{
@@ -22,9 +22,9 @@ fn parse_sample(line: &str) -> (&str, &str, f64) {
     let Some((name, labels)) = series.split_once('{') else { return (series, "", value) };
     let labels = labels.strip_suffix('}').unwrap_or_else(|| panic!("the labels lack a closing brace: {line}"));
     for label in labels.split(',') {
-        let (label, text) = label.split_once('=').unwrap_or_else(|| panic!("malformed label: {line}"));
+        let (label_name, text) = label.split_once('=').unwrap_or_else(|| panic!("malformed label: {line}"));
         let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).expect("a quoted value");
-        assert!(is_valid_name(label) && !text.contains(['"', '\\']), "{line}");
+        assert!(is_valid_name(label_name) && !text.contains(['"', '\\']), "{line}");
     }
     (name, labels, value)
 }
@@ -78,8 +78,8 @@ fn metrics_are_well_formed_and_change_with_load() {
     assert_eq!(cluster.ios(&["put", "A", "6"]), "OK\n");
     assert_eq!(cluster.ios(&["get", "A"]), "6\n");
     let after = parse_metrics(&get(address, "/metrics").1);
-    let increase = |name: &str, series: &str| {
-        let value = |families: &Families| families[name].1.get(series).copied().unwrap_or_default();
+    let increase = |name: &str, sample_key: &str| {
+        let value = |families: &Families| families[name].1.get(sample_key).copied().unwrap_or_default();
         value(&after) - value(&before)
     };
     assert_eq!(increase("ios_revision", ""), 6.0);
@@ -105,14 +105,14 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// The text of `/metrics` with every metric present. Sends another request first, because the HTTP response counter
+/// The text of `/metrics` with every metric present. Requests `/livez` first, because the HTTP response counter
 /// appears only after the first response.
 fn complete_page(address: SocketAddr) -> String {
     get(address, "/livez");
     get(address, "/metrics").1
 }
 
-/// `UPDATE_EXPECT=1` rewrites the table at the end of the manual.
+/// The manual is `docs/operations.md`. `UPDATE_EXPECT=1` rewrites the table at its end.
 #[test]
 fn manual_lists_all_metrics() {
     const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";

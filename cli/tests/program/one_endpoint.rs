@@ -36,14 +36,14 @@ fn one_shot_commands_at_a_follower_reach_the_leader() {
 }
 
 #[test]
-fn client_with_one_endpoint_survives_its_loss_and_a_failover() {
+fn client_survives_a_failover_and_the_loss_of_its_only_endpoint() {
     let mut cluster = Cluster::start(3, "");
     let (follower, leader) = follower_and_leader(&cluster);
     let address = cluster.client_address(follower).to_string();
     let mut client = Driver::new(&[address], ClientOptions::default().into()).unwrap();
     let mut put = |stage: &str| {
-        let put = Operation::put(b"A", stage.as_bytes());
-        let outcome = client.call(Access::Write, encode(&[put]).unwrap(), Span::secs(15)).unwrap();
+        let operation = Operation::put(b"A", stage.as_bytes());
+        let outcome = client.call(Access::Write, encode(&[operation]).unwrap(), Span::secs(15)).unwrap();
         assert!(matches!(outcome, Outcome::Done { .. }), "{stage}: {outcome:?}");
     };
     put("before any failure");

@@ -11,7 +11,7 @@ use iosdb_server::Persistence;
 use iosdb_store::{Operation, encode};
 use std::fs;
 
-/// The number of writes between two kills. They fill several segments.
+/// The number of writes between two kills: enough to fill several segments.
 const WRITES: usize = 60;
 
 #[test]

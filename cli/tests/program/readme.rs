@@ -42,10 +42,10 @@ fn store_page_transcripts_match() {
     let (script, expected) = script(&transcript(STORE));
     let mut shell = Command::new("sh");
     clean(&mut shell);
-    let path = Path::new(IOS).parent().unwrap().display().to_string();
-    shell.env("PATH", format!("{path}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());
-    let output = shell.env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
-    let output = output.args(["-c", &format!("exec 2>&1\n{script}")]).output().unwrap();
+    let ios_folder = Path::new(IOS).parent().unwrap().display().to_string();
+    shell.env("PATH", format!("{ios_folder}:{}", std::env::var("PATH").unwrap())).env("IOS_CONFIG", cluster.config());
+    let command = shell.env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
+    let output = command.args(["-c", &format!("exec 2>&1\n{script}")]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 

@@ -29,7 +29,7 @@ fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
     run(cluster, &format!("{} recover {arguments} --config ios.toml", IOS))
 }
 
-/// The commands that an `ios` command has printed as the next step.
+/// The commands that the output of `ios` suggests as the next step.
 fn next_commands(printed: &str) -> Vec<&str> {
     printed.lines().filter_map(|line| line.strip_prefix("  ")).collect()
 }
@@ -55,16 +55,16 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         line.trim_start_matches("ios ").replace("--config ios.toml", &format!("--config {config}"))
     };
 
-    let mut doctor = String::new();
+    let mut finding = String::new();
     eventually("the doctor notices that a quorum is lost", || {
         let printed = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
-        doctor = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
-        doctor.contains("the data of n0,n1 is gone")
+        finding = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
+        finding.contains("the data of n0,n1 is gone")
     });
-    let [seal_command, build_command] = commands(&doctor)[..] else { panic!("{doctor}") };
+    let [seal_command, build_command] = commands(&finding)[..] else { panic!("{finding}") };
     assert!(
         seal_command.ends_with(&for_member(2, seal)) && build_command.ends_with(&for_member(2, build)),
-        "the page differs: {doctor}"
+        "the page differs: {finding}"
     );
     let printed = run_ok(&cluster, seal_command);
     assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
@@ -95,13 +95,13 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
 }
 
 #[test]
-fn a_state_is_built_only_from_sealed_disks_and_while_no_other_member_runs() {
+fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_runs() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let assert_refused = |cluster: &Cluster, arguments: &str, code: i32, why: &str| {
+    let assert_refused = |cluster: &Cluster, arguments: &str, expected_code: i32, why: &str| {
         let (printed, exit_code) = recover(cluster, arguments);
-        assert!(exit_code == code && printed.contains(why), "{arguments}: {exit_code}: {printed}");
+        assert!(exit_code == expected_code && printed.contains(why), "{arguments}: {exit_code}: {printed}");
         assert!(!cluster.root.path().join("new.ios").exists());
     };
     assert_refused(&cluster, "show n1", 2, "is in use by another process");

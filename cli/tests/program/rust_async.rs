@@ -71,7 +71,7 @@ fn both_examples_write_their_fencing_token() {
 }
 
 #[test]
-fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
+fn dropped_acquire_future_leaves_the_queue_and_dropped_guard_releases_the_lock() {
     async fn test(store: Store) {
         // No lease expires during the test.
         let lock = store.lock("job").ttl(Duration::from_secs(3600));
@@ -96,7 +96,7 @@ fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
 }
 
 #[test]
-fn dropped_proclamation_does_not_affect_the_next_one() {
+fn dropped_proclaim_future_does_not_affect_the_next_proclamation() {
     async fn test(store: Store) {
         let election = store.election("scheduler");
         let leadership = election.campaign("first").await.unwrap();
@@ -114,7 +114,7 @@ fn dropped_proclamation_does_not_affect_the_next_one() {
 }
 
 #[test]
-fn slow_stream_gets_every_change_and_ends_when_its_store_is_closed() {
+fn slowly_read_watch_gets_every_change_and_ends_when_its_store_is_closed() {
     async fn test(store: Store) {
         let mut watch = store.watch("big/").await.unwrap();
         // Writes three times as many bytes as the watch's flow-control credit, while nobody reads the watch.
@@ -185,7 +185,7 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
 }
 
 #[test]
-fn dropped_futures_lose_and_repeat_no_write_during_failovers() {
+fn no_write_is_lost_or_repeated_when_futures_are_dropped_during_failovers() {
     let (mut cluster, runtime, load) = (Cluster::start(3, ""), multi_thread_runtime(), Arc::new(Load::default()));
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     let tasks: Vec<_> = (0..32).map(|seed| runtime.spawn(write_and_drop(store.clone(), seed, load.clone()))).collect();

@@ -27,14 +27,14 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
     assert!(store.commit(&write("1")).unwrap().succeeded);
     let stale_fence = {
-        let condition = iosdb_client::Fence { key: key.into(), token };
+        let fence = iosdb_client::Fence { key: key.into(), token };
         thread::scope(|scope| {
             let waiting = scope.spawn(|| store.lock("job").acquire().unwrap());
             assert!(first.release());
             let second = waiting.join().unwrap();
             assert!(second.token() > token && second.is_held());
         });
-        condition
+        fence
     };
     let write = Transaction::new().when(stale_fence.compare()).then(Operation::put("guarded", "2"));
     assert!(!store.commit(&write).unwrap().succeeded);
@@ -45,7 +45,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
 fn zero_timeout_acquires_a_free_lock_and_does_not_stay_queued_for_a_held_one() {
     let (_cluster, store) = one_member();
     let attempt = || store.lock("job").ttl(Duration::from_secs(600)).wait_timeout(Duration::ZERO).acquire();
-    let _held = attempt().unwrap();
+    let _guard = attempt().unwrap();
     assert!(matches!(attempt(), Err(StoreError::NotObtained(why)) if why.contains("is ahead")));
     eventually("only the holder is left", || store.range("job/").count().unwrap() == 1);
 }
@@ -114,9 +114,9 @@ fn an_election_shows_its_leaders_one_after_the_other() {
     assert!(matches!(ada.proclaim(&too_large), Err(StoreError::NotDone(_))));
     assert_eq!(value(election.leader().unwrap()).as_deref(), Some("ada: ready"), "a refused value changes nothing");
     let bob = thread::scope(|scope| {
-        let bob = scope.spawn(|| election.campaign("bob").unwrap());
+        let bob_campaign = scope.spawn(|| election.campaign("bob").unwrap());
         assert!(ada.resign());
-        bob.join().unwrap()
+        bob_campaign.join().unwrap()
     });
     // Skips `None`, because there may have been no leader between Ada and Bob.
     assert_eq!(leaders.find(Option::is_some).unwrap().as_deref(), Some("bob"));
@@ -127,7 +127,7 @@ fn an_election_shows_its_leaders_one_after_the_other() {
 }
 
 #[test]
-fn keep_alive_renews_a_lease_until_it_or_its_store_is_dropped() {
+fn keep_alive_renews_a_lease_until_the_lease_is_released_or_the_store_is_closed() {
     let (cluster, store) = one_member();
     let other_store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     let put = |store: &Store, key: &[u8], lease| {

@@ -1,4 +1,4 @@
-//! The Rust client against real members, as described in `docs/rust-client.md`, and its example programs.
+//! The Rust client and its example programs, against real members. `docs/rust-client.md` describes the client.
 
 #[path = "../../../runtime/client/examples/jobs.rs"]
 mod jobs;
@@ -75,9 +75,9 @@ fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
         let _ = store.put("conf/a", number.to_string());
         store.put("other", "x").unwrap();
     }
-    let end = store.put("conf/b", "end").unwrap();
+    let end_revision = store.put("conf/b", "end").unwrap();
     let values = |changes: Watch| {
-        let changes = changes.map(Result::unwrap).take_while(|change| change.revision < end);
+        let changes = changes.map(Result::unwrap).take_while(|change| change.revision < end_revision);
         changes.map(|change| change.value.unwrap().bytes).collect::<Vec<_>>()
     };
     let seen = values(changes);
@@ -137,7 +137,7 @@ fn transaction_returns_a_result_for_each_operation() {
 }
 
 #[test]
-fn jobs_example_gives_each_job_to_one_worker_until_its_lease_ends() {
+fn jobs_example_gives_each_job_to_one_worker_until_the_workers_lease_ends() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();
@@ -157,7 +157,7 @@ fn jobs_example_gives_each_job_to_one_worker_until_its_lease_ends() {
 }
 
 #[test]
-fn without_a_quorum_a_call_times_out_and_reports_its_effect() {
+fn without_a_quorum_a_call_times_out_and_reports_whether_it_may_have_taken_effect() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let store = Store::new(cluster.client_addresses(), Duration::from_secs(2)).unwrap();

@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 
 /// Starts `ios` without a terminal, and with the listed `signals` ignored.
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> RunningCommand {
-    let (ios, mut wrapper) = (command(cluster, arguments), Command::new(setsid()));
-    clean(&mut wrapper);
-    wrapper.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
-    RunningCommand::spawn(wrapper.current_dir(cluster.root.path()).stdout(Stdio::null()))
+    let (ios, mut launcher) = (command(cluster, arguments), Command::new(setsid()));
+    clean(&mut launcher);
+    launcher.args(["env", &format!("--ignore-signal={signals}")]).arg(ios.get_program()).args(ios.get_args());
+    RunningCommand::spawn(launcher.current_dir(cluster.root.path()).stdout(Stdio::null()))
 }
 
 #[test]
@@ -26,26 +26,26 @@ fn ignored_signals_stay_ignored_for_the_wrapper_and_its_command() {
     ] {
         let script = format!("echo $$ > {file}; exec sleep 60");
         let running = start_ignoring(&cluster, "HUP,INT,QUIT", &[wrapper, &[&script]].concat());
-        let job = Pid::from_raw(wait_for_lines(&cluster, file, 1)[0].parse().unwrap()).unwrap();
+        let child = Pid::from_raw(wait_for_lines(&cluster, file, 1)[0].parse().unwrap()).unwrap();
         for signal in [Signal::HUP, Signal::INT, Signal::QUIT] {
-            assert!(ignores_signal(running.pid(), signal) && ignores_signal(job, signal), "{file}: {signal:?}");
+            assert!(ignores_signal(running.pid(), signal) && ignores_signal(child, signal), "{file}: {signal:?}");
         }
-        assert!(!ignores_signal(job, Signal::PIPE) && !ignores_signal(job, Signal::TERM), "{file}");
+        assert!(!ignores_signal(child, Signal::PIPE) && !ignores_signal(child, Signal::TERM), "{file}");
     }
     let mut holder = start_ignoring(&cluster, "CHLD", &["lock", "other", "--", "sh", "-c", "exit 42"]);
     assert_eq!(holder.exit_code(), Some(42));
 }
 
 #[test]
-fn other_signals_reach_the_command() {
+fn signals_that_are_not_ignored_reach_the_command() {
     let (cluster, _) = one_member();
     let script = "for s in HUP INT QUIT USR1 USR2 ALRM TERM; do trap \"echo $s >> got\" $s; done; echo ready > got
                   until [ -e end ]; do sleep 0.02; done 2> /dev/null; exit 42";
     let mut holder =
         RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", &format!("ulimit -c 0; {script}")]);
     let signals = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM];
-    for (lines, signal) in (1..).zip(signals) {
-        wait_for_lines(&cluster, "got", lines);
+    for (line_count, signal) in (1..).zip(signals) {
+        wait_for_lines(&cluster, "got", line_count);
         holder.signal(signal);
     }
     assert_eq!(wait_for_lines(&cluster, "got", 8).join(" "), "ready HUP INT QUIT USR1 USR2 ALRM TERM");
@@ -54,7 +54,7 @@ fn other_signals_reach_the_command() {
 }
 
 #[test]
-fn a_standby_survives_a_reload_and_leaves_the_queue_at_sigterm() {
+fn a_standby_survives_reload_signals_and_leaves_the_queue_at_sigterm() {
     let (cluster, _) = one_member();
     let _leader = RunningCommand::start(&cluster, &["elect", "job", "a", "--", "sh", "-c", "echo > held; sleep 60"]);
     wait_for_lines(&cluster, "held", 1);
@@ -70,7 +70,7 @@ fn a_standby_survives_a_reload_and_leaves_the_queue_at_sigterm() {
 }
 
 #[test]
-fn a_member_survives_a_reload_and_stops_cleanly_at_sigquit() {
+fn a_member_survives_reload_signals_and_stops_cleanly_at_sigquit() {
     let mut cluster = Cluster::prepare(1, "");
     cluster.start_member_with_setup(0, "trap '' INT");
     cluster.leader();
@@ -85,7 +85,7 @@ fn a_member_survives_a_reload_and_stops_cleanly_at_sigquit() {
 }
 
 #[test]
-fn a_series_of_backups_survives_a_reload() {
+fn a_series_of_backups_survives_sighup() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "a", "1"]);
     let mut series = start_ignoring(&cluster, "PIPE", &["backup", "--every", "1h", "ios.backup"]);

@@ -1,4 +1,5 @@
-//! Member startup in a difficult environment: unknown host names, missing addresses, and a log that nobody reads.
+//! Member startup in a difficult environment: unknown host names, addresses that the machine does not have, and a log
+//! that nobody reads.
 
 use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, unique_loopback_address};
 use iosdb_client::driver::ask_report;
@@ -23,7 +24,7 @@ fn full_pipe() -> (PipeReader, Stdio) {
 }
 
 #[test]
-fn an_unread_log_blocks_neither_a_member_nor_its_shutdown() {
+fn unread_log_output_blocks_neither_a_member_nor_its_shutdown() {
     let cluster = Cluster::prepare(1, "");
     for signal in [Signal::TERM, Signal::INT] {
         let (_reader, stderr) = full_pipe();
@@ -86,6 +87,7 @@ fn a_local_cluster_stops_although_its_output_is_not_read() {
 struct SingleMember {
     root: tempfile::TempDir,
     config: PathBuf,
+    /// The address of the member's client port.
     client: SocketAddr,
     http: SocketAddr,
 }
@@ -118,7 +120,7 @@ impl SingleMember {
         fs::read_to_string(self.log_path()).unwrap()
     }
 
-    /// Waits until the log contains `text`. Panics with the log after 20 s.
+    /// Waits until the log contains `text`. After 20 s, panics and shows the log.
     fn wait_for(&self, text: &str) {
         let waited = std::panic::catch_unwind(|| eventually(text, || self.log().contains(text)));
         assert!(waited.is_ok(), "the log of n0 does not say {text:?}:\n{}", self.log());
@@ -126,7 +128,7 @@ impl SingleMember {
 }
 
 #[test]
-fn member_with_an_unresolved_name_is_live_but_not_ready() {
+fn member_whose_peer_address_is_not_available_yet_is_live_but_not_ready() {
     for (peer, why) in [
         ("not-yet.invalid:7100", "cannot be resolved yet"),
         // Reserved for documentation, so no machine has this address.
@@ -246,17 +248,17 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     eventually("an idle connection is evicted", || evicted() > 0);
     connections.extend((0..200).map(open));
     eventually("many connections are evicted", || evicted() >= 100);
-    let lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
-    eventually("the eviction is logged", || lines() > 0);
-    assert!(lines() < 8, "{}", cluster.log(0));
+    let eviction_lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
+    eventually("the eviction is logged", || eviction_lines() > 0);
+    assert!(eviction_lines() < 8, "{}", cluster.log(0));
 }
 
 /// Asserts that the client port answers probes, and refuses native requests at once.
-fn assert_is_starting(client: SocketAddr) {
-    assert_eq!((get(client, "/livez").0, get(client, "/readyz").0), (200, 503));
-    assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
+fn assert_is_starting(client_address: SocketAddr) {
+    assert_eq!((get(client_address, "/livez").0, get(client_address, "/readyz").0), (200, 503));
+    assert_eq!(ask_report(client_address, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
 }
 
-fn wait_until_serving(client: SocketAddr) {
-    eventually("the member serves requests", || ask_report(client, Span::secs(5)).is_ok());
+fn wait_until_serving(client_address: SocketAddr) {
+    eventually("the member serves requests", || ask_report(client_address, Span::secs(5)).is_ok());
 }

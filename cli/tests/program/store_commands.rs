@@ -1,4 +1,4 @@
-//! Transactions, old revisions, leases, export and import against a real member. `docs/store.md` shows what they print.
+//! Transactions, old revisions, leases, export and import against a real member. `docs/store.md` shows their output.
 
 use crate::fixture::{Cluster, assert_success, eventually};
 use std::{
@@ -21,9 +21,9 @@ fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
 
 /// Checks the output and exit code of a command that writes to only one of stdout and stderr.
 #[track_caller]
-fn check(cluster: &Cluster, arguments: &[&str], output: &str, code: i32) {
-    let (stdout, stderr, exit) = ios(cluster, arguments);
-    assert_eq!((stdout + &stderr, exit), (output.to_owned(), code), "{arguments:?}");
+fn check(cluster: &Cluster, arguments: &[&str], expected_output: &str, expected_code: i32) {
+    let (stdout, stderr, code) = ios(cluster, arguments);
+    assert_eq!((stdout + &stderr, code), (expected_output.to_owned(), expected_code), "{arguments:?}");
 }
 
 fn ios_with_stdin(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
@@ -99,16 +99,16 @@ fn old_revisions_are_readable_until_they_are_compacted() {
         "ios: --limit and --keys-only need a range, such as: ios get --prefix PREFIX\n",
         2,
     );
-    let future = "ios: not done: that revision is in the future; the current one is 3\n";
-    check(&cluster, &["get", "b", "--at", "9"], future, 4);
-    check(&cluster, &["compact", "9"], future, 4);
+    let future_error = "ios: not done: that revision is in the future; the current one is 3\n";
+    check(&cluster, &["get", "b", "--at", "9"], future_error, 4);
+    check(&cluster, &["compact", "9"], future_error, 4);
     check(&cluster, &["compact", "3"], "OK\n", 0);
-    let compacted = "ios: not done: that revision is compacted; the oldest one that can be read is 3\n";
-    check(&cluster, &["ls", "--at", "2"], compacted, 4);
+    let compacted_error = "ios: not done: that revision is compacted; the oldest one that can be read is 3\n";
+    check(&cluster, &["ls", "--at", "2"], compacted_error, 4);
 }
 
 #[test]
-fn lease_deletes_its_keys_unless_kept_alive() {
+fn keys_are_deleted_when_their_lease_ends_and_stay_while_it_is_kept_alive() {
     let cluster = start("");
     let grant = |ttl| cluster.ios(&["lease", "grant", ttl]).trim().to_owned();
     let lease = grant("60s");
@@ -196,7 +196,7 @@ fn an_invalid_export_is_refused_before_anything_is_written() {
     let valid = cluster.ios(&["export"]);
     cluster.ios(&["delete", "--all"]);
     let truncated = valid.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
-    for (file, why) in [
+    for (export, why) in [
         (String::new(), "the file ends after line 0, and is cut off"),
         (truncated, "the file ends after line 3, and is cut off"),
         (valid.replace("\"keys\":3", "\"keys\":4"), "-:5: there should be 4 keys before this line, but there are 3"),
@@ -208,7 +208,7 @@ fn an_invalid_export_is_refused_before_anything_is_written() {
         (valid.clone() + &valid, "-:6: the line before this one is the last of an export"),
         (valid.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
     ] {
-        let output = ios_with_stdin(&cluster, &["import", "-"], file.as_bytes());
+        let output = ios_with_stdin(&cluster, &["import", "-"], export.as_bytes());
         let printed = String::from_utf8(output.stderr).unwrap();
         assert!(printed.starts_with("ios: nothing was written: ") && printed.contains(why), "{printed}");
         assert_eq!(output.status.code(), Some(4));
@@ -238,7 +238,7 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn an_idle_member_returns_the_memory_of_a_compacted_history() {
+fn an_idle_member_returns_the_memory_of_a_compacted_history_to_the_system() {
     // Without snapshots, the history is the only memory that becomes free.
     let mut cluster = Cluster::prepare(1, "[node]\nsnapshot_growth = 0");
     cluster.start_member_with_setup(0, "export MIMALLOC_PURGE_DELAY=2000");

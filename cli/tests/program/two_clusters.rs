@@ -1,4 +1,5 @@
-//! A foreign cluster at the address of a dead member: no client mixes the two, even while other members are down.
+//! A foreign cluster at the address of a dead member: no client confuses it with ours, even while more of our members
+//! are down.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use iosdb_client::driver::Driver;
@@ -18,8 +19,8 @@ use std::{
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
-/// The faults repeat after this many runs. In each cycle, the cluster briefly loses its quorum twice: first a member
-/// hangs, and then it restarts.
+/// The faults repeat after this many runs. In each cycle, our cluster briefly loses its quorum twice: first a member
+/// hangs, and then that member restarts.
 const FAULT_CYCLE: u32 = 10;
 
 /// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the address of n0.
@@ -123,8 +124,8 @@ fn no_client_mixes_two_clusters() {
 fn client_reports_a_foreign_cluster() {
     let (mut ours, foreign) = ours_and_foreign();
     (1..3).for_each(|id| ours.kill(id));
-    let id = foreign.status(0).unwrap().cluster.unwrap();
-    let expected = format!("{} belongs to cluster {id}, which has 1 member", ours.client_address(0));
+    let foreign_id = foreign.status(0).unwrap().cluster.unwrap();
+    let expected = format!("{} belongs to cluster {foreign_id}, which has 1 member", ours.client_address(0));
     for arguments in [&["get", "whose"][..], &["put", "whose", "theirs"], &["transfer"]] {
         let output = command(&ours, arguments, "500ms").output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);

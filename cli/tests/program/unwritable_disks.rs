@@ -15,10 +15,10 @@ fn delete_data(cluster: &Cluster, id: u8) {
 
 #[test]
 fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
-    for members in [1, 3] {
-        let cluster = Cluster::start(members, "");
+    for size in [1, 3] {
+        let cluster = Cluster::start(size, "");
         cluster.ios(&["put", "kept", "1"]);
-        (0..members).for_each(|id| delete_data(&cluster, id));
+        (0..size).for_each(|id| delete_data(&cluster, id));
         // Only stale reads are certain to succeed: if the leader of the three-member cluster steps down now, no new
         // leader can be elected.
         let read_kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
@@ -26,7 +26,7 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);
         let refused = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
         let printed = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && (members == 3 || printed.contains("disk is full, gone")), "{printed}");
+        assert!(!refused.status.success() && (size == 3 || printed.contains("disk is full, gone")), "{printed}");
         let findings = doctor(&cluster);
         assert!(findings.contains("its data directory is gone") && findings.contains("do not stop it"), "{findings}");
         assert_eq!(read_kept(), "1\n");
@@ -34,7 +34,7 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
 }
 
 #[test]
-fn a_member_that_lost_its_directory_leaves_the_others_healthy() {
+fn the_other_members_stay_healthy_when_one_loses_its_directory() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let lost = cluster.leader();

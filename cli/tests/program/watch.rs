@@ -102,7 +102,7 @@ fn exec_command_runs_at_the_start_and_changes_during_a_run_are_coalesced() {
 }
 
 #[test]
-fn a_failed_command_is_retried_with_backoff() {
+fn a_failed_exec_command_is_retried_with_backoff() {
     let (cluster, _) = one_member();
     let watcher = RunningCommand::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
     watcher.wait_for_notice("exit code 7; it runs again in 1s");
@@ -111,7 +111,7 @@ fn a_failed_command_is_retried_with_backoff() {
 }
 
 #[test]
-fn watch_command_continues_after_compaction() {
+fn watch_with_exec_continues_after_compaction() {
     let (cluster, _) = one_member();
     (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
     let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
@@ -124,7 +124,7 @@ fn watch_command_continues_after_compaction() {
 }
 
 #[test]
-fn watches_page_transcripts_match() {
+fn watching_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watcher = None;

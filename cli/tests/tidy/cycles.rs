@@ -9,9 +9,9 @@ type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// Reports import cycles, which keep a reader from understanding one module at a time. Imports in tests are ignored.
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
-    for (root, text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {
+    for (root, root_text) in tree.files_with_suffix("/src/lib.rs").chain(tree.files_with_suffix("/src/main.rs")) {
         let src_dir = &root[..=root.rfind('/').expect("a crate root is in a folder")];
-        let imports = imports(tree, src_dir, text);
+        let imports = imports(tree, src_dir, root_text);
         let cycles = imports.keys().filter_map(|module| shortest_cycle(&imports, module));
         // Reports each cycle once, at its alphabetically first module.
         let cycles = cycles.filter(|cycle| cycle.iter().min() == cycle.first());
@@ -25,8 +25,8 @@ fn imports<'a>(tree: &'a Tree, src_dir: &str, root_text: &'a str) -> Imports<'a>
     let files = tree.files_with_suffix(".rs").filter_map(|(path, text)| Some((path.strip_prefix(src_dir)?, text)));
     let is_module = |file: &str| !file.contains("tests") && !["lib.rs", "main.rs"].contains(&file);
     let files: Vec<(&str, &str)> = files.filter(|(file, _)| is_module(file)).collect();
-    // Maps each name at the crate root to its top-level module. The names are the re-exports and the modules
-    // themselves.
+    // Maps each name at the crate root to its top-level module. Such a name is either a re-export or the module
+    // itself.
     let mut owners = BTreeMap::new();
     for statement in tokens(root_text).split(|token| *token == ";") {
         let Some(position) = statement.iter().position(|token| *token == "use") else { continue };
@@ -64,25 +64,25 @@ fn tokens(text: &str) -> Vec<&str> {
     tokens
 }
 
-/// Finds the paths that start at the crate root, and returns the first segment of each. `tokens` come from a module
-/// `depth` levels below the root.
+/// Finds the paths that start at the crate root, and returns the first segment after the root of each. `tokens` come
+/// from a module `depth` levels below the root.
 fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let prefixes = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];
     let mut names = Vec::new();
     for start in 0..tokens.len() {
         let Some(path) = prefixes.iter().find_map(|prefix| tokens[start..].strip_prefix(&prefix[..])) else { continue };
-        let (mut level, mut is_path_start) = (0, true);
+        let (mut open_braces, mut is_path_start) = (0, true);
         for token in path {
             match *token {
-                "{" => level += 1,
-                "}" => level -= 1,
+                "{" => open_braces += 1,
+                "}" => open_braces -= 1,
                 name if is_path_start => names.push(name),
                 _ => {}
             }
-            if level == 0 {
+            if open_braces == 0 {
                 break;
             }
-            is_path_start = level == 1 && ["{", ","].contains(token);
+            is_path_start = open_braces == 1 && ["{", ","].contains(token);
         }
     }
     names

@@ -5,10 +5,11 @@ use crate::tree::Tree;
 
 /// The page that lists the faults.
 pub const PAGE: &str = "docs/prototype-faults.md";
-/// Number of faults on the page. A fault is never removed from the page, because it could come back.
+/// Number of faults on the page. They all stay listed, because a fixed fault could come back.
 pub const FAULT_COUNT: usize = 23;
 
-/// The table row of one fault. It lists the regression tests, and says how the fault was reintroduced to check them.
+/// The table row of one fault. It lists the regression tests, and says how the fault was reintroduced to check that
+/// the tests catch it.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,
@@ -29,8 +30,8 @@ pub fn prototype_faults(tree: &Tree) -> Vec<String> {
         }
         let missing = tests.iter().filter(|test| !exists(tree, test));
         problems.extend(missing.map(|test| format!("{PAGE}: fault {number} lists {test}, which does not exist")));
-        let edited = backticked(reintroduction).next().filter(|file| tree.files.contains_key(*file));
-        if edited.is_none() {
+        let edited_file = backticked(reintroduction).next().filter(|file| tree.files.contains_key(*file));
+        if edited_file.is_none() {
             problems.push(format!("{PAGE}: fault {number} does not say in which file it was reintroduced"));
         }
     }
@@ -62,7 +63,7 @@ fn exists(tree: &Tree, test: &str) -> bool {
     }
 }
 
-/// Scripts, scenarios and tests whose names begin with the number of a fault.
+/// The scripts, scenarios and tests whose names begin with the number of a fault, as `(fault number, test)`.
 fn named_after_faults(tree: &Tree) -> Vec<(String, String)> {
     let mut named = Vec::new();
     for (path, text) in &tree.files {

@@ -8,7 +8,7 @@ const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.
 /// The heading of the section of ARCHITECTURE.md that says where to add new code.
 const RECIPES_HEADING: &str = "\n## Recipes";
 
-/// The entry pages stay within their size limits, because longer pages are not read to the end.
+/// The pages that a newcomer reads first stay within their size limits, because longer pages are not read to the end.
 pub fn short_pages(tree: &Tree) -> Vec<String> {
     let sizes = SIZE_LIMITS.iter().map(|(page, limit)| (page, limit, tree.files.get(*page).map_or(0, String::len)));
     let oversized = sizes.filter(|(_, limit, size)| size > limit);
@@ -22,9 +22,9 @@ pub fn referenced_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in tree.files_with_suffix(".md") {
         let folder = page.rsplit_once('/').map_or(String::new(), |(folder, _)| format!("{folder}/"));
-        for backticked in backticked(text).filter(|backticked| is_path(tree, backticked)) {
-            if !exists(tree, backticked) && !exists(tree, &format!("{folder}{backticked}")) {
-                problems.push(format!("{page}: mentions {backticked}, which does not exist"));
+        for mentioned in backticked(text).filter(|mentioned| is_path(tree, mentioned)) {
+            if !exists(tree, mentioned) && !exists(tree, &format!("{folder}{mentioned}")) {
+                problems.push(format!("{page}: mentions {mentioned}, which does not exist"));
             }
         }
         for target in link_targets(text).filter(|target| !target.is_empty() && !target.contains("://")) {
@@ -86,7 +86,7 @@ fn link_targets(text: &str) -> impl Iterator<Item = &str> {
     inline.chain(reference_style).filter_map(|target| target.split('#').next())
 }
 
-/// Resolves the link `target` of a page in `folder` to a path from the root.
+/// The path from the root to `target`, which a page in `folder` links to.
 fn resolve(folder: &str, target: &str) -> String {
     let mut path: Vec<&str> = folder.split_terminator('/').collect();
     for part in target.split('/') {

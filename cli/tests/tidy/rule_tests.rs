@@ -49,7 +49,7 @@ fn page_of_faults() -> String {
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
 }
 
-/// The output of a rule when one file is replaced or added.
+/// The output of a rule for the tidy tree with one file replaced or added.
 fn check(rule: rules::Rule, path: &str, text: &str) -> String {
     let mut tree = tidy_tree();
     tree.files.insert(path.to_string(), text.to_string());
@@ -126,6 +126,6 @@ fn every_rule_fires() {
     }
     let fired: Vec<rules::Rule> = cases.iter().map(|(rule, ..)| *rule).collect();
     for (position, rule) in rules::ALL.iter().enumerate() {
-        assert!(fired.iter().any(|fired| std::ptr::fn_addr_eq(*fired, *rule)), "rule {position} never fires here");
+        assert!(fired.iter().any(|other| std::ptr::fn_addr_eq(*other, *rule)), "rule {position} never fires here");
     }
 }

@@ -41,7 +41,7 @@ pub fn headers(tree: &Tree) -> Vec<String> {
 /// The maximum number of doc comments with only one or two words. Most such comments just repeat the name.
 pub const TERSE_COMMENTS_MAX: usize = 10;
 
-/// Doc comments carry information, such as a unit, a bound or a reason. Help texts of options count too.
+/// Doc comments carry information, such as a unit, a bound or a reason. The rule covers the help texts of options too.
 pub fn terse_comments(tree: &Tree) -> Vec<String> {
     let is_doc = |line: &&str| (line.starts_with("///") && !line.starts_with("////")) || line.starts_with("//!");
     let mut terse = Vec::new();
@@ -107,7 +107,7 @@ pub fn long_lines(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The name of a file must say what is in it. These names say nothing.
+/// The name of a file must say what is in it, which names such as `utils` do not.
 pub fn vague_names(tree: &Tree) -> Vec<String> {
     const VAGUE: [&str; 8] = ["utils", "util", "common", "helpers", "helper", "types", "misc", "shared"];
     let is_vague = |path: &str| path.split(['/', '.']).any(|part| VAGUE.contains(&part));
@@ -166,7 +166,8 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A crate must not have its own linter configuration. It would replace the workspace's, and so lift the bans there.
+/// A crate must not have its own linter configuration. That would replace the workspace's configuration, and so lift
+/// the workspace's bans for the crate.
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
@@ -200,8 +201,8 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     // The page leaves out test dependencies, and dependencies that are implied by others.
     let direct = |package: &str| -> BTreeSet<&str> {
         let manifest = members.iter().find(|(name, _)| name == package).map(|(_, manifest)| manifest);
-        let used = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
-        names.iter().copied().filter(|name| used.is_some_and(|used| used.contains_key(*name))).collect()
+        let table = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
+        names.iter().copied().filter(|name| table.is_some_and(|table| table.contains_key(*name))).collect()
     };
     let mut problems = Vec::new();
     let mut expected = Vec::new();
@@ -212,15 +213,15 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
         if name == "iosdb-core" {
             used.remove("iosdb-store");
         }
-        for used in &used {
-            let (from, to) = (name.as_str(), used.as_str());
+        for dependency in &used {
+            let (from, to) = (name.as_str(), dependency.as_str());
             if !may_depend(from, to) {
                 problems.push(format!("{from} must not depend on {to}: dependencies must point toward the core"));
             }
         }
         let implied: BTreeSet<&str> = direct(name).into_iter().flat_map(direct).collect();
-        let drawn: Vec<&str> = direct(name).difference(&implied).copied().collect();
-        expected.push(format!("{name} -> {}", drawn.join(" ")).trim_end().to_string());
+        let to_draw: Vec<&str> = direct(name).difference(&implied).copied().collect();
+        expected.push(format!("{name} -> {}", to_draw.join(" ")).trim_end().to_string());
     }
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
     let drawn: BTreeSet<String> = page
@@ -238,7 +239,8 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The client never depends on the server, and the server never on the checker.
+/// Whether the layering allows `from` to depend on `to`. For example, the client never depends on the server, and the
+/// server never on the checker.
 fn may_depend(from: &str, to: &str) -> bool {
     let allowed: &[&str] = match from {
         "iosdb-core" => &[],

@@ -49,7 +49,7 @@ impl BenchReplica {
         act(replica, &mut Turn { now, rng, journal, out })
     }
 
-    /// Drives the replica as a node would, but only counts committed batches as applied, without executing them.
+    /// Drives the replica as a node would, except that it marks committed batches as applied without executing them.
     fn settle(&mut self, now: Time) {
         self.turn(now, Replica::release);
         while self.applied < self.replica.log().commit_index() {
@@ -77,9 +77,10 @@ impl ReplicaCluster {
         let members = (0..NODES).map(|node| {
             let config = config(node, batch_size);
             let options = config.options.journal.clone();
-            let genesis = config.configuration.genesis_hash();
+            let genesis_hash = config.configuration.genesis_hash();
             let disk = &mut formatted_disk(node, &config);
-            let (journal, recovered) = Journal::open(NodeId(node), genesis, options, disk).expect("a fresh disk opens");
+            let (journal, recovered) =
+                Journal::open(NodeId(node), genesis_hash, options, disk).expect("a fresh disk opens");
             let mut rng = ChaCha8Rng::seed_from_u64(u64::from(node));
             let genesis = EpochConfiguration::genesis(config.configuration.clone());
             let configurations = (ConfigurationHistory::new(config.configuration.clone()), genesis);
@@ -123,9 +124,9 @@ impl ReplicaCluster {
                 for output in out.drain(..) {
                     let Output::Send { to, message } = output else { continue };
                     delivered = true;
-                    let last = to.iter().last().expect("a message has a recipient");
-                    to.without(last).iter().for_each(|to| self.deliver(from, to, message.clone()));
-                    self.deliver(from, last, message);
+                    let last_recipient = to.iter().last().expect("a message has a recipient");
+                    to.without(last_recipient).iter().for_each(|node| self.deliver(from, node, message.clone()));
+                    self.deliver(from, last_recipient, message);
                 }
                 self.spare_outputs = out;
             }
@@ -149,10 +150,10 @@ impl ReplicaCluster {
                 let member = &mut self.members[self.leader];
                 for _ in 0..batch_size {
                     sequence += 1;
-                    let request = RequestKey::Write(session, Sequence(sequence));
+                    let key = RequestKey::Write(session, Sequence(sequence));
                     let (sequence, acked) = (Sequence(sequence), Sequence(0));
                     let command = Command::Request { session, sequence, acked, payload: payload.clone() };
-                    let waiter = Waiter::Client { connection: CONNECTION, request, at: now };
+                    let waiter = Waiter::Client { connection: CONNECTION, request: key, at: now };
                     let request = Request {
                         waiter,
                         caller: Default::default(),
@@ -213,10 +214,10 @@ impl NodeCluster {
         let target = cluster.observer.0 + commits * batch_size as u64;
         let mut sequence = 0;
         // A session has at most 64 requests in flight.
-        let rounds = IN_FLIGHT_MAX / batch_size as u64;
+        let batches_in_flight = IN_FLIGHT_MAX / batch_size as u64;
         while cluster.observer.0 < target {
             let acked = Sequence(sequence);
-            for _ in 0..rounds {
+            for _ in 0..batches_in_flight {
                 for _ in 0..batch_size {
                     sequence += 1;
                     let key = (sequence % 10_000).to_le_bytes();

@@ -1,9 +1,11 @@
-//! Benchmark of the core: how many requests per second three nodes in one thread commit, without disk or network. Run
-//! it with `cargo bench --workspace --bench agreement`.
+//! Benchmark of the core: the requests committed per second by three nodes in one thread, without disk or network.
+//! Run it with `cargo bench --workspace --bench agreement`.
 //!
-//! It measures two things, each with batches of 1 and of 16 requests: the replica alone (proposing, replication,
-//! commit) with 16-byte requests, and the whole node (sessions, key-value store, replies) with 64-byte puts. Each
-//! figure is the median of five runs, and all five are printed.
+//! It measures two layers, each with batches of 1 and of 16 requests:
+//! - the replica alone, with 16-byte requests: proposing, replication and commit;
+//! - the whole node, with 64-byte puts: also sessions, the key-value store and replies.
+//!
+//! Each figure is the median of five runs, and all five are printed.
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
 mod clusters;

@@ -20,8 +20,8 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 /// The source of an answer: the endpoint and its connection.
 pub(super) type AnswerSource = (EndpointId, Tag);
 
-/// After this many refusals by an overloaded node, other nodes are asked. The overloaded node might have lost its
-/// leadership without knowing it.
+/// After this many refusals by an overloaded node, the client tries another node, because the overloaded one might have
+/// lost its leadership without knowing it.
 const OVERLOAD_REFUSALS_BEFORE_SWITCH: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
@@ -30,8 +30,9 @@ const RETRY_AFTER_MAX: Span = Span::secs(5);
 /// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
 const NO_LEADER_DOUBLINGS: u32 = 3;
 
-/// The backoff then stays constant for this many refusals (about 400 ms by default), and resumes doubling afterwards.
-/// Otherwise clients would keep flooding a cluster that might have no leader for hours.
+/// After [`NO_LEADER_DOUBLINGS`], the backoff stays constant for this many refusals, which take about 400 ms by
+/// default. Then it doubles again: if it stayed constant, clients would keep flooding a cluster that might have no
+/// leader for hours.
 const NO_LEADER_PLATEAU_REFUSALS: u32 = 12;
 
 impl Client {
@@ -192,8 +193,8 @@ impl Client {
         }
     }
 
-    /// Learns the members' addresses from a node. The node is not trusted, so the number and format of the addresses
-    /// are checked.
+    /// Learns the members' addresses from a node. The node is not trusted, so the client checks how many addresses
+    /// there are, and the format of each.
     fn learn_addresses(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
         self.links.record_listed_members(|node| members.contains_key(&node));
         for (position, (node, address)) in members.into_iter().enumerate() {
@@ -236,8 +237,8 @@ impl Client {
         self.complete(turn, tag, outcome);
     }
 
-    /// Records a successful answer. If it answers the attempt that is open on this connection, the endpoint's latency
-    /// is sampled too.
+    /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's
+    /// latency is sampled too.
     fn record_result(&mut self, turn: &Turn, (endpoint, connection): AnswerSource, tag: Tag) {
         let latency = match self.operations.get_mut(tag).phase() {
             Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
@@ -248,8 +249,8 @@ impl Client {
         self.links.record_success(endpoint, latency);
     }
 
-    /// Records that the session was active. An answer to a write or a session request proves that the cluster saw the
-    /// session after the first attempt was sent.
+    /// Records that the session was active. An answer to a write or a session request proves that the cluster saw
+    /// activity in the session after the first attempt was sent.
     fn record_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
         if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent_at, operation.is_read()) {
@@ -304,8 +305,8 @@ impl Client {
         let operation = self.operations.get_mut(tag);
         let (is_read, is_write, is_open) =
             (operation.is_read(), operation.is_write(), operation.is_open_on(endpoint, connection));
-        // An expired session stays expired, so `Expired` counts even if it answers an earlier attempt. Abandoning a
-        // session is always safe.
+        // An expired session stays expired, so the client acts on `Expired` even if it answers an earlier attempt.
+        // Abandoning a session is always safe.
         if refusal == Refusal::Expired && !is_read && self.session.is_some() {
             self.give_up_session(turn, true);
             return;
@@ -356,7 +357,7 @@ impl Client {
         };
         let retry_after = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
         // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
-        // stays with it, because another node would only redirect the client back.
+        // stays with that node, because any other node would only redirect the client back to it.
         let is_measured = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);
         let keeps_endpoint =
             retry_after.is_some() && !operation.attempts.is_multiple_of(OVERLOAD_REFUSALS_BEFORE_SWITCH) || is_measured;
@@ -376,8 +377,8 @@ impl Client {
         }
     }
 
-    /// Delays an operation by the sum of an overloaded node's `retry_after`, a jitter of up to `retry_after`, and
-    /// `backoff`. Ends the operation if the time left for the next attempt would be shorter than that delay.
+    /// Delays an operation that an overloaded node has refused. The delay is `retry_after`, plus a jitter of up to
+    /// `retry_after`, plus `backoff`. Ends the operation instead if its deadline is at most twice that delay away.
     fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, retry_after: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.mark_throttled();
@@ -433,8 +434,8 @@ impl Client {
     }
 
     /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new one
-    /// starts. So each answer matches exactly one attempt, whose send time is a lower bound on when the cluster last
-    /// saw the session.
+    /// starts. So each answer to a session request matches exactly one attempt, and proves that the cluster saw
+    /// activity in the session after that attempt was sent.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);
@@ -448,7 +449,7 @@ impl Client {
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
     }
 
-    /// Stops using the session. If an operation may have been executed in it, its outcome is unknown. The other
+    /// Stops using the session. Operations that may have been executed in it end with an unknown outcome. The other
     /// operations continue in the next session.
     pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
@@ -483,8 +484,8 @@ impl Client {
             match operation.phase() {
                 Phase::Open(open) => match open.inquiry {
                     Inquiry::Due(_) => self.inquire(turn, tag, open),
-                    // Other answers still arrive on the connection, so the inquiry is queued behind other data, or was
-                    // lost.
+                    // Other answers still arrive on the connection, so the node is alive. The inquiry is queued behind
+                    // other data, or was lost.
                     Inquiry::Sent => {
                         let until = turn.now + self.links.timeout(open.endpoint);
                         self.inquire(turn, tag, Attempt { until, ..open });
@@ -540,7 +541,7 @@ impl Client {
 
     fn handle_deadline(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
-            // Among session requests, only `Close` has a deadline. If it fails, the session simply expires.
+            // Among session requests, only `Close` has a deadline. If it times out, the session simply expires.
             self.end_session_request();
             self.session = None;
             return;

@@ -10,12 +10,14 @@
 //! members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an
 //! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
 //! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
-//! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if at least two
-//!    members answer there and they can commit a write. So a member that hangs does not block a client whose addresses
-//!    differ from the listed ones.
+//! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if the members that
+//!    answer are at least two, and enough to commit a write. So a member that hangs does not block a client whose given
+//!    addresses differ from those that the cluster lists.
 //! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
-//!    Then the cluster that accounts for the most endpoints is chosen, if the remaining endpoints could all be members
-//!    that are down: they must not outnumber the failures that the cluster tolerates. In a tie, no cluster is chosen.
+//!    A cluster is then *plausible* if the endpoints that it does not account for could all be members that are down:
+//!    they must not outnumber the failures that the cluster tolerates. It is also plausible if the members that answer
+//!    are at least two, and enough to commit a write. The plausible cluster that accounts for the most endpoints is
+//!    chosen. In a tie, no cluster is chosen.
 //!
 //! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
 //! because that cluster tolerates no failure. A cluster is chosen if a quorum of it answers, whatever addresses its
@@ -40,7 +42,8 @@ const FOREIGN_ENDPOINTS_MAX: usize = 64;
 pub struct ClusterChoice {
     /// The client's cluster. Once set, it never changes.
     chosen: Option<ClusterId>,
-    /// An endpoint at which the chosen cluster has answered. Kept until the client has connected to it.
+    /// The address of a given endpoint at which the chosen cluster has answered. Kept until the client takes it to
+    /// connect there.
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
@@ -65,7 +68,7 @@ enum Response {
     Member {
         node: NodeId,
         cluster: ClusterInfo,
-        /// Which given endpoints, by position, this member's cluster lists as member addresses.
+        /// The positions in `given` of the endpoints whose addresses this member's cluster lists for its members.
         listed_positions: BTreeSet<usize>,
     },
 }
@@ -146,7 +149,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Records that no member has answered at this address. An earlier answer still counts.
+    /// Records that no member has answered at this address. If one has answered there before, that answer is kept.
     pub fn record_silence(&mut self, address: &str) {
         if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
             self.record_and_decide(address, Response::Silent);
@@ -224,8 +227,8 @@ impl ClusterChoice {
         candidates
     }
 
-    /// Explains why no request was sent although some endpoints answer, and what to do about it. `None` if their
-    /// answers are not the cause.
+    /// Explains why no request was sent although some endpoints answer, and what to do about it. `None` if those
+    /// endpoints' answers do not explain it.
     pub fn explain_failure(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let foreign_endpoints: Vec<String> = self

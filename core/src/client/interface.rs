@@ -12,7 +12,8 @@ use alloc::string::String;
 use bytes::Bytes;
 use core::fmt;
 
-/// The position of an address in the list given to the client. Learned addresses follow the given ones.
+/// The position of an address in the client's list: first the addresses that the client was given, then those that it
+/// has learned from nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EndpointId(pub usize);
 
@@ -46,7 +47,7 @@ pub enum ExecutionMode {
 }
 
 impl From<Access> for ExecutionMode {
-    /// Reads are leader reads by default.
+    /// Reads use [`ReadMode::Leader`] by default.
     fn from(access: Access) -> ExecutionMode {
         match access {
             Access::Write => ExecutionMode::Write,
@@ -114,8 +115,8 @@ pub enum ClientOutput {
     /// Send a request on the current connection, at most once.
     Send { endpoint: EndpointId, request: ClientRequest },
     /// Use this address for the endpoint from now on. A new endpoint has the next unused id. A known endpoint gets a
-    /// new address because its member has moved. The address comes from a node. It is short and printable
-    /// ([`crate::message::is_address`]), but might not lead to a member.
+    /// new address because its member has moved. The address comes from a node, and might not lead to a member. It is
+    /// short and printable: see [`crate::message::is_address`].
     Learned { endpoint: EndpointId, address: String },
     /// An operation has ended.
     Complete { operation: OperationId, outcome: Outcome },
@@ -141,7 +142,7 @@ pub enum Outcome {
     /// The operation was executed exactly once. A read saw a state that was current at some time between submission and
     /// answer.
     Done {
-        /// The revision of its change, or of the state that it read.
+        /// The revision of the operation's change, or of the state that the operation read.
         revision: Revision,
         /// The service's reply.
         reply: Bytes,
@@ -253,12 +254,12 @@ pub enum ClientNote {
         /// Number of attempts so far.
         attempt: u32,
     },
-    /// An election was suggested to a node.
+    /// The client has suggested that a node start an election.
     Suggested { endpoint: EndpointId },
     /// A session is open.
     Registered { session: SessionId },
-    /// The client has stopped using a session. The session has expired, or has gone without an answer for so long that
-    /// it might expire during a write.
+    /// The client has stopped using a session. The session has expired, or no request in it has been answered for so
+    /// long that it might expire during a write.
     GaveUpSession {
         session: SessionId,
         /// Whether a node reported that the session has expired.
@@ -285,7 +286,7 @@ pub enum IgnoredAnswer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientOptions {
     /// How long an attempt, or connecting, may take before the client tries another endpoint, unless the node reports
-    /// progress. For an endpoint that does not answer in time, the timeout grows up to eight times this value.
+    /// progress. For an endpoint that does not answer in time, the timeout grows to at most 8 times this value.
     pub try_timeout: Span,
     /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
     /// being elected.
@@ -302,11 +303,11 @@ pub struct ClientOptions {
     /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of a
     /// single revision may exceed this limit.
     pub watch_credit: u32,
-    /// The client sends a keep-alive for an idle session when this percentage of the session's lifetime has passed
-    /// without an answer.
+    /// The client sends a keep-alive for an idle session when this percentage of the session's TTL has passed without
+    /// an answer.
     pub keep_alive_percent: u8,
-    /// The client suggests an election to the next node whenever the number of failed attempts of an operation
-    /// reaches a multiple of this value. Zero turns the suggestions off.
+    /// Whenever the number of failed attempts of an operation reaches a multiple of this value, the client suggests
+    /// that the next node start an election. Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.
@@ -330,7 +331,8 @@ impl Default for ClientOptions {
     }
 }
 
-/// The cluster accepts at most this many requests beyond a session's last acknowledged one.
+/// The cluster accepts at most this many requests of a session beyond the last one whose reply the client has
+/// acknowledged.
 pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {

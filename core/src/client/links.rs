@@ -21,9 +21,9 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
-/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if other nodes report
-/// the wrong one. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the client
-/// continues in the ring. So between two visits to one endpoint of the ring, it visits all others.
+/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if nodes report a
+/// wrong leader. A redirect does not change the position in the ring, and after [`REDIRECTS_MAX`] redirects the client
+/// continues in the ring. So between two visits to one endpoint of the ring, the client visits all others.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
@@ -31,13 +31,14 @@ const UNLISTED_VISIT_LAPS: u32 = 4;
 ///   replaces the member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
 /// - the ring skips a learned endpoint while a reachable given endpoint is known to lead to the same member;
-/// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to it
-///   has failed, the ring rarely visits its endpoint, and a new member may reuse the entry.
+/// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to
+///   that member has failed, the ring rarely visits its endpoint, and a new member may reuse the endpoint's entry.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
     links: Vec<Link>,
     given_count: usize,
+    /// The endpoint that attempts go to.
     current: EndpointId,
     /// The position in the ring. Redirects do not change it.
     ring_position: EndpointId,
@@ -73,11 +74,11 @@ struct Link {
     is_unreachable: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the first request since the last answer was sent. It is kept even if no operation still waits, so that
+    /// The send time of the first request after the last answer. It is kept even if no operation still waits, so that
     /// a dead endpoint is detected even when all deadlines are shorter than the timeout.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
-    /// `try_timeout`. With a fixed timeout its answers would be lost with the connection every time.
+    /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
     timeout: Span,
 }
 
@@ -190,7 +191,8 @@ impl Links {
         self.links.iter().position(|link| link.response_deadline().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// A connection that must be reopened, because the leader may have taken over its address.
+    /// An endpoint whose connection leads to another member, although the leader may have taken over the address. The
+    /// connection must be reopened. Clears the endpoint's `is_misleading`.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
         let is_misleading = |link: &mut Link| core::mem::take(&mut link.is_misleading) && link.state != LinkState::Down;
         self.links.iter_mut().position(is_misleading).map(EndpointId)
@@ -245,9 +247,9 @@ impl Links {
     }
 
     /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
-    /// connection to use. A request is due when `endpoint` reports a leader whose address is unknown, because the
-    /// leader may be new or an earlier answer was lost. If `endpoint` reports no leader, a request is due only when the
-    /// previous one has timed out.
+    /// connection to use. A request is due when `endpoint` reports a leader whose address is unknown: that leader may
+    /// be a new member, or an earlier answer may have been lost. If `endpoint` reports no leader, or an earlier request
+    /// is pending, a request is due only when that earlier one has timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let has_endpoint = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(has_endpoint) {
@@ -270,7 +272,8 @@ impl Links {
         }
     }
 
-    /// Learns the address of a member from another node. The id that a member reports for itself takes precedence.
+    /// Learns the address of a member from another node. If a member has identified itself at that address, its own
+    /// word takes precedence.
     pub fn learn(&mut self, node: NodeId, address: &str) -> LearnResult {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
@@ -365,7 +368,7 @@ impl Links {
     /// Moves to the next endpoint in the ring that is not the current one.
     pub fn advance(&mut self) {
         let count = self.links.len();
-        let mut ring = (1..=count).map(|step| (self.ring_position.0 + step) % count);
+        let mut ring = (1..=count).map(|offset| (self.ring_position.0 + offset) % count);
         let next = ring.find(|position| *position != self.current.0 && !self.is_redundant(*position));
         // If there is no other endpoint, stay at the current one.
         let next = next.map_or(self.current, EndpointId);
@@ -375,17 +378,17 @@ impl Links {
         self.redirects = 0;
     }
 
-    /// Whether the ring can skip a learned endpoint: its member is gone, or a given endpoint leads to the same
-    /// member.
+    /// Whether the ring skips the endpoint in this lap. It skips only learned endpoints: those whose member seems to be
+    /// gone, or can be reached at a given endpoint.
     fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];
-        let given = &self.links[..self.given_count];
-        let is_duplicate = || given.iter().any(|given| given.node == link.node && !given.is_unreachable);
+        let given_links = &self.links[..self.given_count];
+        let is_duplicate = || given_links.iter().any(|given| given.node == link.node && !given.is_unreachable);
         let is_gone = link.is_unlisted && link.is_unreachable && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
         position >= self.given_count && (is_gone || is_duplicate())
     }
 
-    /// The first endpoint that is not down and satisfies `matches`.
+    /// The first endpoint that satisfies `matches`, and whose connection is in any state but `Down`.
     pub fn find_alive(&self, matches: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
         let mut links = self.links.iter().enumerate();
         let found = links.find(|(position, link)| link.state != LinkState::Down && matches(EndpointId(*position)));
@@ -427,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn learned_endpoints_are_bounded_and_never_replace_given_or_confirmed_ones() {
+    fn learned_endpoints_are_limited_in_number_and_never_replace_given_or_confirmed_ones() {
         let mut links = links(1);
         assert_eq!(links.learn(NodeId(4), "a0"), LearnResult::Known);
         assert!(

@@ -3,35 +3,35 @@
 //! A [`Client`] processes one input at a time and returns the actions to perform, like [`crate::Node`]. It has no
 //! socket and no clock, so the simulator and the real client run the same code. Many operations share one client. All
 //! of them use its *current* endpoint: a redirect or a timeout moves all operations to another endpoint. The address of
-//! one member is enough to start with, because the client first asks each member for its id, its cluster, and the
-//! addresses of the others. No other request is sent until the member confirms that it belongs to the expected
+//! one member is enough to start with: on each new connection, the client first asks for the member's id and cluster,
+//! and for all addresses. No other request is sent until the member confirms that it belongs to the expected
 //! cluster. [`ClusterChoice`] decides which cluster that is.
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
-//! by a refusal of a request that was never proposed ([`Refusal::was_never_proposed`]). It is *lost* by anything else
-//! that ends the wait: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
+//! by a refusal which proves that the request was never proposed ([`Refusal::was_never_proposed`]). It is *lost* by any
+//! other failure: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
 //! attempt may still be executed at any later time. So once an operation has lost an attempt, only a successful answer
-//! can make its outcome known.
+//! can make its outcome known. The table shows the outcome of a write, by the event and by the state of its attempts.
 //!
-//! | event                          | all attempts settled, or none    | an attempt is open    | an attempt was lost      |
-//! | ------------------------------ | -------------------------------- | --------------------- | ------------------------ |
-//! | `Written`                      | done                             | done                  | done                     |
-//! | refused: invalid, large, full  | -                                | not done              | unknown                  |
-//! | its deadline                   | not done                         | unknown               | unknown                  |
-//! | `Expired`, of any request      | continues in a new session       | unknown               | unknown                  |
-//! | `Stale`                        | -                                | unknown               | unknown                  |
-//! | the queue is full, or closed   | not done                         | -                     | -                        |
+//! | event                          | all attempts settled, or none | an attempt is open | an attempt was lost      |
+//! | ------------------------------ | ----------------------------- | ------------------ | ------------------------ |
+//! | `Written`                      | done                          | done               | done                     |
+//! | `Invalid`, `TooLarge`, `Full`  | -                             | not done           | unknown                  |
+//! | the deadline passes            | not done                      | unknown            | unknown                  |
+//! | `Expired`, for any request     | continues in a new session    | unknown            | unknown                  |
+//! | `Stale`                        | -                             | unknown            | unknown                  |
+//! | the client is full or closing  | not done                      | -                  | -                        |
 //!
 //! Any other refusal leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. Any
 //! answer from the client's cluster with the read's tag counts, because a tag is used for one read only, and all
 //! attempts with that tag were sent after the read was submitted. An answer that matches no request is ignored and
 //! reported as a trace event.
 //!
-//! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the next node
-//! before it sends the request. That node might also have lost contact with the leader, without having started an
-//! election. The suggestion is not an attempt, and nothing waits for its answer. However many operations fail,
-//! suggestions are sent one at a time, at least `backoff_max` apart.
+//! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the node that
+//! gets the next attempt, just before that attempt. That node might also have lost contact with the leader, without
+//! having started an election. The suggestion is not an attempt, and nothing waits for its answer. However many
+//! operations fail, suggestions are sent one at a time, at least `backoff_max` apart.
 //!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
@@ -40,11 +40,11 @@
 //! plus jitter, and retries within a [budget](retry_budget). If too little time would be left by then, the operation
 //! ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases its
 //! sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write waits.
-//! Lease refreshes have priority over other writes, and have [reserved sequence numbers](sending).
+//! Lease refreshes are *urgent*: they have priority over other writes, and have [reserved sequence numbers](sending).
 //!
-//! Only the first attempt of a quorum read is sent as a quorum read. A quorum read needs a phase 1 quorum, which might
-//! stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a leader read, which
-//! gives the same guarantee.
+//! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. It needs a phase 1 quorum, which
+//! might stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a leader read,
+//! which gives the same guarantee.
 //!
 //! # Why this is safe
 //! - A connection is a stream: it delivers a request at most once, and answers only while it exists. So one refusal
@@ -56,14 +56,14 @@
 //!   replicated session table executes each operation at most once, however often it is sent.
 //! - The `acked` mark advances only over finished sequence numbers. A *done* operation no longer needs its reply. A
 //!   *not done* operation has no attempt left that could arrive. An *unknown* operation might have one. If the attempt
-//!   arrives before the mark passes its number, it is executed once, which agrees with the report. If it arrives later,
-//!   it is answered `Stale` without execution. It is never executed twice: the table drops a reply only when the mark
-//!   has passed its number.
-//! - The mark also bounds the table: a sequence number is used only within `in_flight_max` of the mark, so a session
-//!   never has more replies than that.
+//!   arrives before the mark passes its sequence number, it is executed once, which the outcome *unknown* allows. If it
+//!   arrives later, it is answered `Stale` without execution. It is never executed twice: the session table drops a
+//!   reply only when the mark has passed the reply's sequence number.
+//! - The mark also bounds the session table: a sequence number is used only within `in_flight_max` of the mark, so a
+//!   session never has more than `in_flight_max` replies.
 //! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
 //!   old number is never sent again. A session without any answer for three quarters of its lifetime is abandoned, so
-//!   that it cannot expire during a new write. If the client counts a registration as lost, any session that it created
+//!   that it cannot expire during a new write. If a registration counts as lost but did create a session, that session
 //!   expires unused.
 //!
 //! # What the client deliberately does not do
@@ -123,15 +123,16 @@ pub struct Client {
     watches: Watches,
     session: Option<Session>,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, so its own attempt
-    /// count does not include the earlier losses.
+    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, whose own count of
+    /// attempts does not include the earlier losses.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
-    /// Whether the client has refreshed a lease. From then on it reserves some sequence numbers for refreshes.
+    /// Whether a lease refresh was ever submitted. From then on some sequence numbers are reserved for refreshes.
     has_refreshed_lease: bool,
     close_stage: CloseStage,
     /// When an election was last suggested to a node, and on which connection.
     last_suggestion: Option<(Time, Tag)>,
+    /// The tag that was handed out last.
     last_tag: Tag,
     rng: ChaCha8Rng,
 }
@@ -166,8 +167,8 @@ impl Turn<'_> {
 }
 
 impl Client {
-    /// Creates a client for the cluster at these addresses. One address is enough: the client learns the others. It
-    /// never parses an address. `seed` randomizes retry delays and the choice of the first endpoint.
+    /// Creates a client for the cluster at these addresses. One address is enough: the client learns the others. The
+    /// client never parses an address. `seed` randomizes retry delays and the choice of the first endpoint.
     ///
     /// # Panics
     /// If there are no addresses, or [`ClientOptions::check`] fails.
@@ -236,7 +237,7 @@ impl Client {
         self.cluster.chosen()
     }
 
-    /// Sets the client's cluster, unless it has one already. This makes several clients use the same cluster.
+    /// Sets the client's cluster, unless it has one already. With this, several clients can share one choice.
     pub fn join(&mut self, cluster: ClusterId) {
         self.cluster.choose(cluster);
     }
@@ -244,13 +245,13 @@ impl Client {
     /// The latest time at which the driver must send [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
         let session = self.session.as_ref().filter(|_| self.close_stage == CloseStage::Open);
-        let session = session.and_then(|session| match self.session_request {
+        let session_due = session.and_then(|session| match self.session_request {
             None => self.keep_alive_at(session),
             Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
         });
-        let link = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
-        let requests = Time::earlier(self.operations.next_due(), self.watches.deadline());
-        Time::earlier(requests, Time::earlier(session, link))
+        let link_due = self.links.deadline(!self.operations.is_empty() || self.watches.needs_connection());
+        let request_due = Time::earlier(self.operations.next_due(), self.watches.deadline());
+        Time::earlier(request_due, Time::earlier(session_due, link_due))
     }
 
     /// Number of submitted operations that are not complete.
@@ -268,7 +269,7 @@ impl Client {
         is_urgent: bool,
     ) {
         self.has_refreshed_lease |= is_urgent;
-        if let Err(why) = self.may_submit(payload.len(), is_urgent) {
+        if let Err(why) = self.check_submission(payload.len(), is_urgent) {
             turn.complete(operation, Outcome::NotDone { why });
             return;
         }
@@ -296,7 +297,7 @@ impl Client {
         }
     }
 
-    fn may_submit(&self, bytes: usize, is_urgent: bool) -> Result<(), WhyNotDone> {
+    fn check_submission(&self, bytes: usize, is_urgent: bool) -> Result<(), WhyNotDone> {
         if self.close_stage != CloseStage::Open {
             return Err(WhyNotDone::Closed);
         }
@@ -340,8 +341,8 @@ impl Client {
         self.last_tag
     }
 
-    /// Exponential backoff with jitter: the delay doubles with each attempt up to the maximum. Up to half of it is
-    /// subtracted at random, so that clients that failed together do not retry together.
+    /// Exponential backoff with jitter: the delay doubles with each attempt up to the maximum. Up to half of the delay
+    /// is subtracted at random, so that clients that failed together do not retry together.
     fn backoff(&mut self, attempt: u32) -> Span {
         let doubled = self.options.backoff_min.times(1 << attempt.saturating_sub(1).min(32));
         let capped = doubled.min(self.options.backoff_max).0;

@@ -25,7 +25,7 @@ pub(super) struct Operation {
     pub attempts: u32,
     /// Number of attempts refused because the node did not lead.
     pub not_leader_refusals: u32,
-    /// Whether the client immediately followed the last refusal's redirect to the leader.
+    /// Whether the last refusal was a redirect to the leader that the client followed without a backoff.
     pub was_redirected: bool,
     /// The last refusal.
     pub refusal: Option<Refusal>,
@@ -84,7 +84,7 @@ pub(super) struct Attempt {
     /// Identifies the connection.
     pub connection: Tag,
     pub sent_at: Time,
-    /// When the attempt counts as lost, unless the node is still working on it.
+    /// When the attempt times out. It then counts as lost, unless the node is still working on it.
     pub until: Time,
     pub inquiry: Inquiry,
 }
@@ -94,14 +94,14 @@ pub(super) struct Attempt {
 pub(super) enum Inquiry {
     /// The inquiry will be sent at this time.
     Due(Time),
-    /// The inquiry is not answered yet. It was sent after the request, so the request may still be in transit.
+    /// The inquiry is not answered yet. It follows the request on the connection, so both may still be in transit.
     Sent,
     /// The node answered that the request is not a pending write.
     NotPending,
 }
 
 impl Attempt {
-    /// The same attempt, extended by `timeout`. The next inquiry is due after half of that time.
+    /// The same attempt, but it times out `timeout` after `now`. The next inquiry is due after half of `timeout`.
     pub fn extended(self, now: Time, timeout: Span) -> Self {
         Self { until: now + timeout, inquiry: Inquiry::Due(now + Span(timeout.0 / 2)), ..self }
     }
@@ -151,8 +151,8 @@ impl Operation {
         self.has_lost_attempt() || self.is_write() && self.is_open()
     }
 
-    /// The operation's keys in the lists of `Operations`: its phase, its next timer, and whether it is non-urgent. The
-    /// timer is the deadline or the end of the phase, whichever is earlier.
+    /// The operation's keys in the lists of `Operations`: its phase, its next timer, and whether it is ordinary (not
+    /// urgent). The timer is the deadline or the end of the phase, whichever is earlier.
     fn list_keys(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
@@ -186,13 +186,13 @@ impl Operation {
     }
 }
 
-/// The table's free slots may outnumber the outstanding operations by at most this many.
+/// The table is compacted once its free slots outnumber the outstanding operations by more than this.
 const FREE_SLOTS_MAX: usize = 64;
 
-/// All outstanding operations by tag, which is the order of submission.
+/// All outstanding operations, by tag. Tags ascend in the order of submission.
 ///
 /// - `table` is in ascending order of tags, and starts with an outstanding operation.
-/// - `ready` and `queue` contain exactly the operations in these phases.
+/// - `ready` and `queue` contain exactly the operations in the phases `Ready` and `Queued`.
 /// - `timers` contains each operation once, at its deadline or the end of its phase, whichever is earlier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operations {
@@ -200,7 +200,7 @@ pub(super) struct Operations {
     table: VecDeque<(Tag, Option<Operation>)>,
     outstanding: usize,
     ready: SortedSet<Tag>,
-    /// Urgent writes come first.
+    /// The `bool` is false for urgent writes, so that they come first.
     queue: SortedSet<(bool, Tag)>,
     timers: SortedSet<(Time, Tag)>,
 }

@@ -2,7 +2,7 @@
 //!
 //! Each success earns one retry, and so does each interval of time. So retries add at most as much load as the
 //! successful requests, and a cluster that serves nothing gets only a few retries. The budget only delays retries: a
-//! write waits for a token until its deadline.
+//! write waits for a token as long as its deadline allows.
 
 use crate::time::{Span, Time};
 
@@ -13,7 +13,7 @@ const TOKENS_MAX: u64 = 16;
 pub(super) struct RetryBudget {
     /// Number of tokens missing from a full bucket.
     missing_tokens: u64,
-    /// The time until which the bucket has been refilled.
+    /// The tokens earned by intervals up to this time have been added.
     refilled_at: Time,
 }
 

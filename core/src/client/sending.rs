@@ -37,7 +37,7 @@ impl Client {
         }
     }
 
-    /// Whether the session may have expired, and no operation in it can still get an answer.
+    /// Whether the session may have expired, and none of its writes in flight may have been executed.
     fn should_abandon_session(&self, now: Time) -> bool {
         let may_have_run = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
         self.session
@@ -47,13 +47,13 @@ impl Client {
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // Keep waiting for a registration that was sent. Even if no write needs the session now, the next one
+            // Keep waiting for a registration that was sent. Even if no write needs the session now, the next write
             // will.
-            let is_in_flight =
+            let is_registering =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
-            let wanted =
-                self.operations.first_queued().is_some() || is_in_flight && self.close_stage == CloseStage::Open;
-            return wanted.then_some(SessionRequest::Register);
+            let needs_session =
+                self.operations.first_queued().is_some() || is_registering && self.close_stage == CloseStage::Open;
+            return needs_session.then_some(SessionRequest::Register);
         };
         let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|at| now >= at);
         match self.close_stage {
@@ -65,7 +65,7 @@ impl Client {
         }
     }
 
-    /// When to send a keep-alive. `None` while writes keep the session alive, unless overload delays them.
+    /// When to send a keep-alive. `None` while writes keep the session alive; writes delayed by overload do not.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_throttled()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
@@ -111,8 +111,8 @@ impl Client {
         let mut last_visited = Tag(0);
         while let Some(tag) = self.operations.ready_after(last_visited) {
             last_visited = tag;
-            // A write without a lost attempt is not sent in a session that may have expired, because its outcome
-            // could become unknown.
+            // A write without a lost attempt is not sent in a session that may have expired: the answer `Expired` would
+            // make its outcome unknown.
             let operation = self.operations.get_mut(tag);
             if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
                 self.send(turn, tag, attempt);
@@ -133,12 +133,13 @@ impl Client {
         }
     }
 
+    /// Whether the last suggestion of an election was sent on this connection.
     pub(super) fn has_suggested_on(&self, connection: Tag) -> bool {
         self.last_suggestion.is_some_and(|(_, suggested_on)| suggested_on == connection)
     }
 
-    /// Suggests an election to the next node, if this operation has failed often enough.
-    fn suggest_if_due(&mut self, turn: &mut Turn, tag: Tag, attempt: &Attempt) {
+    /// Suggests an election to the node that is about to get `attempt`, if this operation has failed often enough.
+    fn suggest_election_if_due(&mut self, turn: &mut Turn, tag: Tag, attempt: &Attempt) {
         let operation = self.operations.get(tag).expect("only an outstanding operation is sent");
         let failures = match operation.kind {
             OperationKind::SessionRequest(_) => operation.attempts.saturating_add(self.lost_session_requests),
@@ -158,20 +159,20 @@ impl Client {
         }
     }
 
-    fn send(&mut self, turn: &mut Turn, tag: Tag, open: Attempt) {
-        self.suggest_if_due(turn, tag, &open);
+    fn send(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {
+        self.suggest_election_if_due(turn, tag, &attempt);
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
             let request = build_request(turn.now, tag, operation, session);
-            operation.begin_attempt(open);
+            operation.begin_attempt(attempt);
             if let (OperationKind::Read { operation: id, .. } | OperationKind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
             {
                 turn.note(ClientNote::Retried { operation: *id, attempt: operation.attempts });
             }
-            turn.out.push(ClientOutput::Send { endpoint: open.endpoint, request });
+            turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
         });
-        self.links.record_request(open.endpoint, turn.now);
+        self.links.record_request(attempt.endpoint, turn.now);
     }
 
     /// Asks the node whether it is still working on an attempt, instead of sending the request again.
@@ -190,7 +191,7 @@ impl Client {
         self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..open }));
     }
 
-    /// Closes connections on which no answer is expected.
+    /// Closes connections on which no answer is expected, except the one to the current endpoint.
     pub(super) fn drop_unused_links(&mut self, turn: &mut Turn) {
         let current = self.links.current();
         let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);

@@ -1,4 +1,4 @@
-//! The client's view of its session: sequence numbers, the acknowledged mark, and the time of the last answer.
+//! The client's view of its session: sequence numbers, the `acked` mark, and when the session was last active.
 
 use super::{interface::IN_FLIGHT_LIMIT, operations::Tag};
 use crate::{
@@ -27,8 +27,8 @@ pub(super) struct Session {
 
 impl Session {
     /// Creates a session that was requested at `sent_at` and opened at `now`. It expires after `ttl` without a
-    /// request. Even if the answer was slow, the session is used for a while. Otherwise a client with a slow connection
-    /// could never write.
+    /// request. However slow the answer was, the session counts as active at most half of `ttl` ago, so that it is used
+    /// for a while. Otherwise a client with a slow connection could never write.
     pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let last_active = sent_at.max(now - Span(ttl.0 / 2));
@@ -91,7 +91,8 @@ impl Session {
     /// later.
     pub fn record_activity(&mut self, sent_at: Time) {
         self.last_active = self.last_active.max(sent_at);
-        // A delayed write only proves activity at its send time, and the next write may be delayed just as long.
+        // The session stays throttled until it is idle: the answer to a delayed write only proves activity at the time
+        // of sending, and the next write may be delayed just as long.
         self.is_throttled &= !self.is_idle();
     }
 
@@ -103,11 +104,12 @@ impl Session {
         self.is_throttled
     }
 
+    /// When `percent` of the lifetime has passed since the last activity.
     pub fn keep_alive_at(&self, percent: u8) -> Time {
         self.last_active + Span(self.ttl.0 / 100 * u64::from(percent))
     }
 
-    /// From this time on, the session might expire before a request sent now is executed.
+    /// From this time on, the session might expire before a newly sent request is executed.
     pub fn may_expire_at(&self) -> Time {
         self.last_active + Span(self.ttl.0 / 4 * 3)
     }
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn late_registration_is_trusted_for_a_quarter_of_ttl() {
+    fn session_whose_registration_is_answered_late_is_usable_for_a_quarter_of_ttl() {
         let late = Time::ZERO + Span::secs(60);
         let session = Session::new(session().id(), Span::secs(10), Time::ZERO, late);
         assert_eq!(session.may_expire_at(), late + Span::millis(2500));

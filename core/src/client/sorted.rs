@@ -50,20 +50,20 @@ mod tests {
 
     #[test]
     fn matches_a_set_under_inserts_and_removals() {
-        let (mut sorted, mut set, mut random) = (SortedSet::default(), BTreeSet::new(), 1u32);
+        let (mut sorted, mut model, mut random) = (SortedSet::default(), BTreeSet::new(), 1u32);
         for _ in 0..10_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             let value = random >> 27;
             if random >> 16 & 1 == 0 {
                 sorted.insert(value);
-                set.insert(value);
+                model.insert(value);
             } else {
                 sorted.remove(value);
-                set.remove(&value);
+                model.remove(&value);
             }
-            assert_eq!(sorted.0.iter().collect::<Vec<_>>(), set.iter().collect::<Vec<_>>());
-            assert_eq!(sorted.first(), set.first().copied());
-            assert_eq!(sorted.first_above(value), set.range(value + 1..).next().copied());
+            assert_eq!(sorted.0.iter().collect::<Vec<_>>(), model.iter().collect::<Vec<_>>());
+            assert_eq!(sorted.first(), model.first().copied());
+            assert_eq!(sorted.first_above(value), model.range(value + 1..).next().copied());
         }
     }
 }

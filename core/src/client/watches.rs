@@ -6,7 +6,7 @@
 //! watch does not follow the leader.
 //!
 //! A dead connection that carries only watches would go unnoticed. So the client regularly asks each member for the
-//! progress of one watch, at an interval of [`PING_INTERVAL_FACTOR`] times `try_timeout`.
+//! progress of one watch. The interval between these *pings* is [`PING_INTERVAL_FACTOR`] times `try_timeout`.
 
 use super::{
     Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::AnswerSource,
@@ -24,7 +24,7 @@ use alloc::{
 use bytes::Bytes;
 use core::ops::Bound;
 
-/// The interval between progress requests, as a multiple of `try_timeout`.
+/// The interval between pings, as a multiple of `try_timeout`.
 pub(super) const PING_INTERVAL_FACTOR: u64 = 2;
 /// Maximum bytes of events of one revision. A larger revision ends the watch.
 const REVISION_BYTES_MAX: usize = 1 << 30;
@@ -35,13 +35,13 @@ struct Watch {
     /// The application has every event before this revision.
     next: Revision,
     phase: WatchPhase,
-    /// Number of refusals since the last answer.
+    /// Number of refusals since the last `Events` answer.
     refusals: u32,
     /// Bytes of events that the application has not consumed yet.
     unconsumed_bytes: usize,
     /// Bytes consumed by the application and not yet reported to the member.
     credit_to_return: usize,
-    /// The events of revision `next` received so far, if the revision arrives in parts.
+    /// The events of revision `next` received so far, if the revision arrives in fragments.
     partial_revision: Vec<u8>,
 }
 
@@ -60,7 +60,7 @@ struct OpenWatch {
     endpoint: EndpointId,
     /// Identifies the connection.
     connection: Tag,
-    /// `None` once the application has ended the watch.
+    /// `None` once the client has sent `Unwatch` for it.
     watch: Option<WatchId>,
 }
 
@@ -74,8 +74,9 @@ pub(super) struct Watches {
     ready: BTreeSet<WatchId>,
     waiting: BTreeSet<(Time, WatchId)>,
     opened: BTreeMap<Tag, OpenWatch>,
+    /// When the next round of pings is due.
     ping_at: Time,
-    /// The watch whose progress was requested last.
+    /// The watch that the last round of pings began with. The next round begins after it.
     last_pinged: Tag,
 }
 
@@ -105,10 +106,10 @@ impl Watches {
 
     fn set_phase(&mut self, id: WatchId, phase: WatchPhase) {
         let watch = self.watches.get_mut(&id).expect("only a watch has a phase");
-        let before = core::mem::replace(&mut watch.phase, phase);
+        let old_phase = core::mem::replace(&mut watch.phase, phase);
         // Discard a partial revision; the next member sends it again from the beginning.
         watch.partial_revision = Vec::new();
-        self.remove_from_lists(id, before);
+        self.remove_from_lists(id, old_phase);
         match phase {
             WatchPhase::Ready => _ = self.ready.insert(id),
             WatchPhase::Waiting(time) => _ = self.waiting.insert((time, id)),
@@ -157,8 +158,8 @@ impl Client {
             credit_to_return: 0,
             partial_revision: Vec::new(),
         };
-        let before = self.watches.watches.insert(id, watch);
-        assert!(before.is_none(), "each watch has an id of its own");
+        let replaced = self.watches.watches.insert(id, watch);
+        assert!(replaced.is_none(), "each watch has an id of its own");
         self.watches.ready.insert(id);
     }
 
@@ -169,7 +170,7 @@ impl Client {
         }
     }
 
-    /// Records that the application has consumed events. Their credit is returned to the member in large batches.
+    /// Records that the application has consumed events. Their credit is returned to the member in large steps.
     pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unconsumed_bytes);
@@ -188,7 +189,7 @@ impl Client {
         }
     }
 
-    /// Opens watches at the current endpoint, and asks for progress.
+    /// Opens the ready watches at the current endpoint, and sends the pings if they are due.
     pub(super) fn update_watches(&mut self, turn: &mut Turn) {
         if let Some(connection) = self.links.current_connection() {
             let endpoint = self.links.current();
@@ -214,7 +215,7 @@ impl Client {
         }
     }
 
-    /// Asks each member in use for the progress of one watch. The watches take turns.
+    /// Asks each member that serves watches for the progress of one of them. The watches take turns.
     fn ping(&mut self, turn: &mut Turn) {
         let last_pinged = self.watches.last_pinged;
         let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));
@@ -234,6 +235,7 @@ impl Client {
         }
     }
 
+    /// Handles an `Events` answer, which covers the revisions from `from` up to, but not including, `next`.
     pub(super) fn events(
         &mut self,
         turn: &mut Turn,
@@ -268,16 +270,16 @@ impl Client {
     }
 
     /// Buffers a fragment of a large revision. The application cannot consume it yet, so its credit returns at once.
-    fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, part: &[u8]) {
+    fn buffer_fragment(&mut self, turn: &mut Turn, id: WatchId, tag: Tag, fragment: &[u8]) {
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
-        let length = watch.partial_revision.len() + part.len();
+        let length = watch.partial_revision.len() + fragment.len();
         if length > REVISION_BYTES_MAX {
             self.unwatch(turn, id);
             let why = WatchEnd::Refused(Refusal::TooLarge { limit: REVISION_BYTES_MAX as u64, actual: length as u64 });
             return turn.out.push(ClientOutput::WatchEnded { watch: id, why });
         }
-        watch.partial_revision.extend_from_slice(part);
-        let (endpoint, credit) = (self.watches.opened[&tag].endpoint, part.len() as u32);
+        watch.partial_revision.extend_from_slice(fragment);
+        let (endpoint, credit) = (self.watches.opened[&tag].endpoint, fragment.len() as u32);
         turn.out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
         self.links.record_request(endpoint, turn.now);
@@ -292,7 +294,7 @@ impl Client {
         self.links.record_request(endpoint, turn.now);
     }
 
-    /// Whether this response confirms an `Unwatch`.
+    /// Returns whether a `Done` answer with this tag confirms an `Unwatch`. If so, forgets the open watch.
     pub(super) fn confirm_unwatch(&mut self, source: AnswerSource, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
         let is_confirmed =

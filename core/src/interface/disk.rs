@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// A file in the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum FileId {
-    /// `identity`: six copies of the disk's id, its promise, and the files in use.
+    /// The file `identity`: six copies of a record with the disk's id, the promised view, and the files in use.
     Identity,
     /// The file `log/<number>.seg`.
     Segment(u64),
@@ -39,7 +39,7 @@ pub enum DiskAction {
         head: Bytes,
     },
     /// Rename an obsolete file, write `head` at its start, and sync it *and its directory*. The rest of the file keeps
-    /// its content. If part of it is unreadable, it is replaced by a new file of the same length: `head`, then zeros.
+    /// its content. A file that is partly unreadable is replaced by a new file of the same length: `head`, then zeros.
     /// After a crash, the old name, the new name, both or neither may exist.
     Reuse {
         /// The new name.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// A disk operation failed, so it is unknown what is durable.
     Disk { file: FileId, error: DiskError },
-    /// A peer refused this disk and incarnation.
+    /// A peer refused the link from this node's disk and incarnation.
     Refused { by: NodeId, why: LinkRefusal },
     /// Two different batches are committed at one index.
     Divergence { index: Index },
@@ -23,7 +23,7 @@ pub enum Fault {
         /// The states differ after applying this index.
         index: Index,
     },
-    /// A configuration change has removed this disk, and the voters of this epoch no longer need it.
+    /// A configuration change has removed this disk, and the voters of `epoch` no longer need the disk.
     Removed { epoch: Epoch },
 }
 

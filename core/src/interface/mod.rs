@@ -33,9 +33,9 @@ pub enum Input {
     Link { peer: NodeId, up: bool },
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
-    /// Backpressure: a client's send buffer is full (its reads must wait) or has drained again. This input is
-    /// needed because a short query may have a long result. A driver that never sends this input must queue every
-    /// answer itself.
+    /// Backpressure: the buffer of answers for a client is full, or has drained again. While it is full, the client's
+    /// reads must wait. This input is needed because a short query may have a long result. A driver that never sends
+    /// this input must queue every answer itself.
     FlowControl {
         connection: ConnectionId,
         /// Whether the client can take more answers.
@@ -51,13 +51,13 @@ pub enum Input {
     Shutdown,
     /// The disk refuses all writes, or accepts them again. Pending operations complete only once it accepts writes,
     /// which may never happen. A driver reports this as soon as it notices a problem, such as a deleted data directory,
-    /// because a node that is not currently writing would not notice.
+    /// because the node itself would notice only with its next write.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
-    /// Bulk data is moving on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox)
-    /// tells the driver when to report this.
+    /// Bulk data is moving on the link to a peer, and more is in flight. The [`Outbox`](crate::wire::Outbox) tells
+    /// the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration, as
     /// long as the node's [origin](crate::Node::origin) says that a restored cluster has yet to start. In any other
@@ -96,8 +96,8 @@ impl Output {
     /// Appends the output that `make` builds.
     ///
     /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. It then copies
-    /// the output with wider loads than the stores that wrote it, which stalls the processor. That would happen several
-    /// times for each request. Here the space is reserved first, and the output is built in place.
+    /// the output with wider loads than the stores that wrote it, which stalls the processor, several times for each
+    /// request. This function avoids that: the space is reserved first, and the output is built in place.
     #[inline(always)]
     pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));

@@ -24,7 +24,7 @@ pub enum Note {
         /// Whether recovery found that records were lost, but could not identify them.
         loss: bool,
     },
-    /// The node votes in this epoch from now on.
+    /// The node has entered `epoch`, and votes in it from now on.
     Entered {
         epoch: Epoch,
         /// The first index that the epoch decides.
@@ -40,10 +40,10 @@ pub enum Note {
     Ignored(Ignored),
     /// The node has lost contact with its leader and starts a pre-vote.
     PreVoteStarted {
-        /// The view it would lead.
+        /// The view that the node will lead if it wins the election.
         view: View,
     },
-    /// The node's own view is durable, and phase 1 starts.
+    /// The node's promise of its own view is durable, and phase 1 starts.
     Candidate { view: View },
     /// A phase 1 quorum has promised, and the new leader proposes the recovered range again.
     Leading {
@@ -59,7 +59,7 @@ pub enum Note {
     },
     /// A leader or candidate gave up its view.
     SteppedDown { view: View, why: StepDown },
-    /// The node promised a view. It already honours the promise, which is not durable yet.
+    /// The node promised a view. It already honours the promise, although the promise is not durable yet.
     Promised { view: View },
     /// The leader proposed a batch.
     Proposed {
@@ -122,9 +122,9 @@ pub enum Note {
     },
     /// The leader reported the index at which it proposed this node's forwarded commands.
     ForwardProposed { index: Index },
-    /// In thrifty mode, a proposal is sent to every member, because the quorum that was asked first was too slow.
+    /// In thrifty mode, a proposal goes to one quorum first. That quorum was too slow, so every member gets it now.
     Widened { index: Index },
-    /// A delegate was too slow, and the leader gave its proposal to another one.
+    /// A delegate was too slow, and the leader gave the proposal to another delegate.
     Reassigned {
         index: Index,
         /// The slow delegate.
@@ -132,7 +132,7 @@ pub enum Note {
         /// The new delegate or, as a last resort, the leader itself.
         to: NodeId,
     },
-    /// A phase 1 quorum has answered a quorum read. The read is evaluated once `high` is executed here.
+    /// A phase 1 quorum has answered a quorum read. The read is evaluated once index `high` is applied here.
     QuorumReadConfirmed {
         /// The highest index in any answer.
         high: Index,
@@ -168,7 +168,7 @@ pub enum Note {
         from: NodeId,
         /// The last index that the snapshot covers.
         index: Index,
-        /// The first block requested.
+        /// The number of the first block requested.
         number: u64,
     },
     /// A peer's snapshot has replaced the state.
@@ -178,7 +178,7 @@ pub enum Note {
         /// Hash of the snapshot's state.
         state_hash: u64,
     },
-    /// The transfer of a snapshot was aborted: it is damaged or no longer needed.
+    /// The transfer of a snapshot was aborted: the snapshot is damaged or no longer needed.
     TransferAborted {
         /// The last index that the snapshot covers.
         index: Index,
@@ -196,10 +196,10 @@ pub enum Note {
     },
     /// A read arrived after the leader's lease had expired, so it needs a heartbeat round.
     LeaseExpired {
-        /// When it expired, by the leader's clock.
+        /// When the lease expired, by the leader's clock.
         at: Time,
     },
-    /// A leader answered a follower's read index request.
+    /// A leader answered a follower's request for a read index.
     ReadIndexAnswered {
         to: NodeId,
         /// The index that the follower must apply first.
@@ -210,7 +210,7 @@ pub enum Note {
         /// Whether the node started a pre-vote.
         heeded: bool,
     },
-    /// The disk has no space for this file. The node continues without it and retries later.
+    /// The disk has no space for this file. The node continues without the file and retries later.
     DiskFull { file: FileId },
     /// A batch was executed, or reads were confirmed, and the first request had waited for
     /// [`crate::options::Options::slow_request`] or longer. The spans `queue`, `sync` and `consensus` are consecutive,
@@ -262,7 +262,7 @@ pub enum Ignored {
     UnknownOp,
     /// The node cannot answer the request, because its log is incomplete.
     Incomplete,
-    /// A promise was requested while another leader may still hold a lease from this node.
+    /// A candidate asked for a promise while another leader may still hold a lease from this node.
     Leased,
 }
 
@@ -296,7 +296,7 @@ pub enum Learned {
     Counted,
     /// It received a `Chosen` message whose view is not above the view of its own acceptance.
     Chosen,
-    /// It accepted the batch in some view, and that view's commit index has reached the batch's index.
+    /// It accepted the batch in some view, and a commit index sent in that view has reached the batch's index.
     CommitIndex,
     /// It fetched the committed entry from a peer.
     Fetched,

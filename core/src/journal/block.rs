@@ -1,10 +1,11 @@
-//! A checksummed value in a disk block of 4096 bytes, used for identity slots and segment headers.
+//! A checksummed value in a disk block of 4096 bytes, used for identity slots and for the headers of files.
 //!
 //! ```text
 //! magic 4   crc 4   version 4   length 4   postcard encoding   zeros
 //!                   <--------- crc covers these ------------->
 //! ```
-//! The header is the same in every version of the format, so another version is never mistaken for damage.
+//! The first four fields have the same layout in every version of the format, so a block of another version is never
+//! mistaken for a damaged one.
 
 use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};
@@ -13,6 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Size of a block in bytes: the largest write that disks may perform atomically.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
+/// Size in bytes of the fields before the encoded value: magic, crc, version and length.
 const FRAME_HEADER_BYTES: usize = 16;
 
 /// The result of decoding a block.

@@ -1,7 +1,7 @@
 //! Formats the disk of an initial member of a cluster that is restored from a backup.
 //!
-//! Each member of such a cluster starts with the same snapshot. If one had a different backup, or none, their logs
-//! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
+//! Each member of such a cluster starts with the same snapshot. If one had a different backup, or none, the logs would
+//! begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
 //! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
 //! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
 
@@ -18,13 +18,13 @@ fn genesis_hash(configuration_hash: u64, nonce: DiskNonce) -> u64 {
     hash_words([configuration_hash, (nonce.0 >> 64) as u64])
 }
 
-/// Whether `genesis` is the hash of a restored disk with this nonce.
+/// Whether `genesis` is the genesis hash of a restored disk with this configuration and nonce.
 pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DiskNonce) -> bool {
     genesis == genesis_hash(configuration_hash, nonce)
 }
 
-/// The nonce of a disk that joins a restored cluster. `initial` is the nonce of one of that cluster's
-/// initial disks.
+/// The nonce of a disk that joins a restored cluster. Its upper half, the origin, is taken from `initial`: the nonce of
+/// one of that cluster's initial disks.
 pub(super) fn join(initial: DiskNonce, random: u128) -> DiskNonce {
     DiskNonce(initial.0 >> 64 << 64 | random >> 64)
 }
@@ -40,13 +40,14 @@ pub struct RestoreFormatter {
 
 impl RestoreFormatter {
     /// Returns the formatter, and the operation that creates the snapshot file. `random` distinguishes this disk from
-    /// all others with the same `origin`. The snapshot holds the state after applying `index`.
+    /// all others with the same `origin`. The snapshot holds the state after applying `index`, in blocks of
+    /// `block_bytes` bytes.
     pub fn begin(
         node: NodeId,
         (origin, random): (u64, u64),
         configuration: &Configuration,
         (index, state_hash): (Index, u64),
-        block: u32,
+        block_bytes: u32,
     ) -> (Self, DiskAction) {
         let nonce = DiskNonce(u128::from(origin) << 64 | u128::from(random));
         let identity = Identity {
@@ -58,7 +59,7 @@ impl RestoreFormatter {
             bootstrapped: None,
             entered: None,
         };
-        let (draft, create) = Draft::begin(&identity, index, state_hash, block, None);
+        let (draft, create) = Draft::begin(&identity, index, state_hash, block_bytes, None);
         (Self { identity, draft }, create)
     }
 

@@ -30,18 +30,18 @@ pub enum JournalError {
     },
     /// The directory was formatted for a different cluster-wide configuration.
     ForeignGenesis {
-        /// Hash of the configuration it was formatted for.
+        /// Hash of the configuration that the directory was formatted for.
         found: u64,
         /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
-    /// The cluster has refused this disk, because it knows a later incarnation of it.
+    /// This disk is an old copy. The cluster has refused it, after meeting a later incarnation of the same member.
     Retired,
     /// The disk is sealed, so its member never votes again.
     Sealed,
     /// A segment was written on another disk.
     ForeignSegment { file: FileId },
-    /// A file was written by a newer version of Ios.
+    /// A file was written by a version of Ios that uses another format.
     OtherVersion { file: FileId, version: u32 },
     /// The directory cannot be listed.
     ListFailed(DiskError),

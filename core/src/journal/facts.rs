@@ -35,9 +35,9 @@ pub enum Fact {
     Loss,
     /// All records lost by earlier incarnations are repaired.
     Whole,
-    /// The id slot of a record. Fields that the record's kind does not use are zero.
+    /// The id slot of a record: a second copy of its header. Fields that the record's kind does not use are zero.
     Slot {
-        /// Position of the record in its segment.
+        /// The number of the record within its segment, from 0.
         ordinal: u32,
         view: View,
         index: Index,
@@ -51,7 +51,7 @@ pub enum Fact {
     Snapshot(SnapshotSeal),
 }
 
-/// A fact, and its position in the file.
+/// A fact, and the bytes of the file that store it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Extent {
     /// Offset of its first byte.
@@ -67,7 +67,7 @@ pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
     extents(file, writes).into_iter().map(|extent| extent.fact).collect()
 }
 
-/// Like [`facts`], with the position of each.
+/// Like [`facts`], but also tells which bytes of the file store each fact.
 pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
     match file {
         FileId::Identity => identity::agreed_state(writes).map_or(Vec::new(), |stored| {
@@ -103,7 +103,7 @@ pub fn contents(bytes: &Bytes) -> Vec<Extent> {
     extents
 }
 
-/// Passes contiguous writes to `visit` as one piece, in ascending order.
+/// Joins contiguous writes into *runs*, and passes each run with its file offset to `visit`, in ascending order.
 fn for_each_run(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
     if !writes.is_sorted_by_key(|(offset, _)| *offset) {
         let mut sorted = writes.to_vec();
@@ -119,8 +119,8 @@ fn for_each_run(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
 }
 
 /// Parses consecutive slots and records at the start of `run`, and returns their length in bytes. Slots and records of
-/// segments older than `segment` are skipped.
-fn parse_records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> usize {
+/// segments older than `segment` are skipped. `run_offset` is where `run` begins in the file.
+fn parse_records(run_offset: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> usize {
     let mut at = 0;
     while let Some(rest) = run.get(at..) {
         let (length, fact) = if let Some(header) = Header::decode(RECORD_MAGIC, rest) {
@@ -136,7 +136,7 @@ fn parse_records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>
         } else {
             break;
         };
-        extents.extend(fact.map(|fact| Extent { offset: start + at as u64, length: length as u64, fact }));
+        extents.extend(fact.map(|fact| Extent { offset: run_offset + at as u64, length: length as u64, fact }));
         at += length;
     }
     at.min(run.len())
@@ -159,6 +159,7 @@ fn fact_of(header: &Header) -> Fact {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DurabilityTracker {
     newest_segment: u64,
+    /// The facts that are held back, by segment.
     deferred_facts: BTreeMap<u64, Vec<Fact>>,
 }
 
@@ -200,8 +201,8 @@ impl DurabilityTracker {
                         self.newest_segment = *segment;
                     }
                 }
-                let later = self.deferred_facts.split_off(&(self.newest_segment + 1));
-                found.extend(core::mem::replace(&mut self.deferred_facts, later).into_values().flatten());
+                let still_deferred = self.deferred_facts.split_off(&(self.newest_segment + 1));
+                found.extend(core::mem::replace(&mut self.deferred_facts, still_deferred).into_values().flatten());
                 found
             }
         }

@@ -4,15 +4,15 @@
 //!   acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
-//! * A commit index record commits each index up to its own, with the batch held *at that point of the replay*. It
-//!   applies only to records between the last loss and itself, because the lost record may have replaced an older
-//!   batch.
+//! * A commit index record commits each index up to the one it names, with the batch that the index holds *at that
+//!   point of the replay*. It applies only to records between the last loss and itself, because the lost record may
+//!   have replaced an older batch.
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
-//!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of its
-//!   own incarnation. Nor does it apply to older records that are corrupted later, although these look like repaired
-//!   losses. Such corruption is detected when an index at or below the commit index has no committed batch. In that
-//!   case, no loss counts as repaired.
+//!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of the
+//!   incarnation that wrote it. Nor does it apply to older records that are corrupted after the repair, although these
+//!   look like repaired losses. Such corruption is detected when an index at or below the commit index has no committed
+//!   batch. In that case, no loss counts as repaired.
 
 use super::{
     Recovered, RecoveredEntry,
@@ -35,19 +35,21 @@ pub(super) type Position = (u64, u32);
 #[derive(Default)]
 pub(super) struct Fold {
     entries: BTreeMap<Index, IndexState>,
-    /// The indexes that the next commit index record would commit.
+    /// The indexes that a commit index record can still commit: recorded since the last loss, and not yet committed.
     uncommitted: BTreeSet<Index>,
     commit_index: Index,
     losses: Vec<Position>,
-    /// Repaired losses. They count again if an index up to the commit index has no committed batch.
+    /// Repaired losses. They count as unrepaired again if an index up to the commit index has no committed batch.
     repaired_losses: Vec<Position>,
     /// The position of the latest incarnation's first record, not counting the records that it copied. `None` while
-    /// that is unknown.
+    /// the position is unknown.
     incarnation_start: Option<Position>,
+    /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
 }
 
 struct IndexState {
+    /// The position of the newest record of this index.
     position: Position,
     accepted: Option<(View, Batch)>,
     committed: bool,
@@ -124,7 +126,7 @@ impl Fold {
         match entry.committed_digest() {
             Some(digest) if unknown.committed && digest != unknown.digest => self.record_divergence(index),
             Some(_) => {}
-            None => match entry.find(unknown.digest) {
+            None => match entry.find_batch(unknown.digest) {
                 Some(batch) if unknown.committed => entry.commit(batch),
                 Some(batch) => {
                     entry.unknown = None;
@@ -143,8 +145,8 @@ impl Fold {
     fn on_commit_index(&mut self, index: Index) {
         self.commit_index = self.commit_index.max(index);
         let above = self.uncommitted.split_off(&index.next());
-        for index in core::mem::replace(&mut self.uncommitted, above) {
-            let entry = self.entries.get_mut(&index).expect("uncommitted indexes have entries");
+        for covered_index in core::mem::replace(&mut self.uncommitted, above) {
+            let entry = self.entries.get_mut(&covered_index).expect("uncommitted indexes have entries");
             match &mut entry.unknown {
                 Some(unknown) => unknown.committed = true,
                 None => entry.committed = true,
@@ -165,6 +167,8 @@ impl Fold {
         self.divergence = self.divergence.or(Some(index));
     }
 
+    /// Whether the committed batch, or at least its digest, is known for every index above `base` up to the commit
+    /// index.
     fn has_all_committed_batches(&self, base: Index) -> bool {
         let commit_index = self.commit_index.max(base);
         let covered = self.entries.range((Bound::Excluded(base), Bound::Included(commit_index)));
@@ -173,8 +177,8 @@ impl Fold {
 
     /// The recovered state. A snapshot replaces everything up to `base`.
     pub(super) fn finish(mut self, identity: super::Identity, base: Index) -> Recovered {
-        let repaired_losses = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired_losses };
-        let last_loss = self.losses.iter().chain(repaired_losses).max().copied();
+        let revived_losses = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired_losses };
+        let last_loss = self.losses.iter().chain(revived_losses).max().copied();
         let entries = self.entries.split_off(&base.next()).into_iter().map(|(index, entry)| RecoveredEntry {
             index,
             accepted: entry.accepted,
@@ -228,7 +232,7 @@ impl IndexState {
         (self.committed, self.unknown) = (true, None);
     }
 
-    fn find(&self, digest: Digest) -> Option<Batch> {
+    fn find_batch(&self, digest: Digest) -> Option<Batch> {
         let accepted = self.accepted.iter().map(|(_, batch)| batch);
         accepted.chain(&self.earlier_batches).find(|batch| batch.digest() == digest).cloned()
     }

@@ -4,8 +4,8 @@
 //! then does the node act on it. Whenever a crash occurs, the three slots that were not being written are equal, so
 //! two equal slots remain even if one of them is corrupt. After a complete update, the file survives the corruption of
 //! any four slots (H11). Opening picks the highest counter on which two equal slots agree. The next update uses a
-//! counter above every counter *seen*, so that a single leftover slot of an interrupted update can never match a slot
-//! of a later update.
+//! counter above that of *every* readable slot, so that a single leftover slot of an interrupted update can never match
+//! a slot of a later update.
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next update starts by replacing the first half, and then the power fails: that can restore
@@ -39,6 +39,7 @@ pub(super) const FILE_BYTES: u64 = (SLOTS * BLOCK_BYTES) as u64;
 /// The content of a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct StoredIdentity {
+    /// Grows with every update, so that the newest slots can be recognized.
     counter: u64,
     pub(super) identity: Identity,
     /// The newest segment in use; 0 before the first. Files with higher numbers are leftovers.
@@ -135,16 +136,16 @@ pub fn identity_of(image: &[u8]) -> Option<Identity> {
     choose(image).ok().map(|file| file.stored.identity)
 }
 
-/// Whether an identity file is left over from an interrupted format: empty, all zeros, or a truncated file
-/// in which no two slots agree.
+/// Whether an identity file was left by an interrupted attempt to format the directory. Such a file is empty, or all
+/// zeros, or truncated with no two slots that agree.
 pub fn is_unfinished(image: &[u8]) -> bool {
     let has_magic = image.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected);
     let is_truncated = (image.len() as u64) < FILE_BYTES && has_magic;
     image.iter().all(|byte| *byte == 0) || is_truncated && choose(image).is_err()
 }
 
-/// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in one half, an
-/// interrupted update could be the cause, so no slot is reported.
+/// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in the same half
+/// of the file, an interrupted update could be the cause, so no slot is reported.
 pub fn damaged_slots(image: &[u8]) -> Vec<usize> {
     let slots: Vec<&[u8]> = image.chunks(BLOCK_BYTES).collect();
     let is_unmatched = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
@@ -180,7 +181,7 @@ fn decode_slots<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<StoredId
     blocks
 }
 
-/// Picks the valid state of an identity file.
+/// Picks the valid state of an identity file: the newest on which two slots agree.
 pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
     let blocks = decode_slots(image.chunks(BLOCK_BYTES).take(SLOTS));
     let other =
@@ -198,6 +199,7 @@ fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
     if let Block::Good(stored) = block { Some(stored).filter(StoredIdentity::is_plausible) } else { None }
 }
 
+/// The state with the highest counter among those that occur in at least two slots.
 fn newest_pair(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
     let paired = slots.iter().enumerate().filter(|(position, slot)| slots[..*position].contains(slot));
     paired.map(|(_, slot)| slot).max_by_key(|slot| slot.counter).cloned()
@@ -219,9 +221,11 @@ pub(super) struct IdentityFile {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Update {
     op: OpId,
+    /// When the write of the current half was started.
     since: Time,
     /// Number of changes that are durable once this update completes.
     last_change: u64,
+    /// The bytes that are written to each slot.
     slot: Bytes,
     is_second_half: bool,
 }

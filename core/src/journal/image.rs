@@ -22,17 +22,17 @@ pub(super) struct Image<'a> {
 struct Piece {
     start: u64,
     bytes: Vec<u8>,
-    /// Unreadable ranges. Their bytes are zero in `bytes`.
+    /// Unreadable ranges, as start and end offsets in the file. They are filled with zeros in `bytes`.
     unreadable_ranges: Vec<(u64, u64)>,
 }
 
-/// The first position of `magic` that is a multiple of eight. Zeros are skipped quickly, because a new file is mostly
-/// zeros.
+/// The first multiple of eight at which `bytes` contains `magic`. Zeros are skipped quickly, because a new file is
+/// mostly zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
-    let in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|eight| eight[..4] == magic);
+    let find_in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|eight| eight[..4] == magic);
     let mut chunks = bytes.chunks(BLANK.len()).enumerate().filter(|(_, chunk)| **chunk != BLANK[..chunk.len()]);
-    chunks.find_map(|(position, chunk)| Some(position * BLANK.len() + in_chunk(chunk)? * 8))
+    chunks.find_map(|(chunk_number, chunk)| Some(chunk_number * BLANK.len() + find_in_chunk(chunk)? * 8))
 }
 
 impl<'a> Image<'a> {
@@ -44,7 +44,7 @@ impl<'a> Image<'a> {
         self.length
     }
 
-    /// Reads `length` bytes at `offset`, replacing the content of `into`. Returns false if any of them is unreadable.
+    /// Reads `length` bytes at `offset`, replacing the content of `into`. Returns false if any byte is unreadable.
     pub(super) fn read(&mut self, offset: u64, length: u64, into: &mut Vec<u8>) -> bool {
         into.clear();
         let Some(end) = offset.checked_add(length).filter(|end| *end <= self.length) else { return false };
@@ -76,6 +76,7 @@ impl<'a> Image<'a> {
         None
     }
 
+    /// The piece that contains offset `at`, from the cache or from the disk.
     fn piece(&mut self, at: u64) -> &Piece {
         let start = at - at % PIECE_BYTES;
         if let Some(position) = self.pieces.iter().position(|piece| piece.start == start) {

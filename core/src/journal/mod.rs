@@ -15,11 +15,11 @@
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
 //! rounds. Once the oldest unwritten slot has waited for 4 * `seal_idle`, the next round includes the seal. If no
-//! round starts within `seal_idle`, the seal is written alone. There is one round at a time,
-//! and no round spans two segments. So at any moment
+//! round starts within `seal_idle`, the seal is written alone. There is one round at a time, and no round spans two
+//! segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
-//! * every record up to the second-to-last seal is durable *and sealed*.
+//! * every record of every seal but the last is durable *and sealed*.
 //!
 //! When a segment is full, its last round is sealed, then the identity lists the next segment, and only then is the
 //! next segment used. So the identity always lists the segment being written, and all records of older segments are
@@ -28,7 +28,7 @@
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So once the
 //! identity durably records that a snapshot has made a segment obsolete, the segment's file is reused for the next
 //! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
-//! records. Each slot and record stores its segment number, numbers are never reused, and a record with an older
+//! records: each slot and record stores its segment number, numbers are never reused, and a record with an older
 //! number counts as never written. After a crash between the rename and the header write, recovery ignores the file:
 //! it is either obsolete, or not yet listed in the identity.
 //!
@@ -45,28 +45,29 @@
 //! Opening only reads. Then, before the first message is sent:
 //! 1. a fresh segment is created;
 //! 2. the records of the *last seal*, and all later records, are copied into the fresh segment with slots, and synced;
-//!    unknown records and losses are copied as such;
+//!    unknown records and losses are copied too, as markers without a payload;
 //! 3. the identity is updated with the new incarnation and the new segment.
 //!
-//! The fresh segment's header stores the *cut*: the position from which it supersedes the old segment. Until the
-//! identity is durable, the fresh segment is a leftover that the next opening replaces.
+//! The fresh segment's header stores the *cut*: the position in the old segment from which the copies supersede the old
+//! records. Until the identity is durable, the fresh segment is a leftover that the next opening replaces.
 //!
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
-//! them as if they were durable. If the power fails later, they are gone, although they were acknowledged. In this
-//! journal, everything that an incarnation relies on is either before the cut or in the fresh segment. The fresh
+//! them as if they were durable. If the power fails later, they are gone, even if that incarnation acknowledged them.
+//! In this journal, all that an incarnation relies on is either before the cut or in the fresh segment. The fresh
 //! segment was synced by this incarnation. The records before the cut are durable, because a slot of a later seal
 //! exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page
 //! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
-//! are readable but not on the disk. They belong to the last round or the last seal, and are copied as well. If slots
-//! are corrupt, the last seal seems older than it is, and more is copied than necessary.
+//! are readable but not on the disk. They belong to the last round or the last seal, and are copied as well. If the
+//! slots of the last seal are corrupt, an older seal is taken for the last, and more is copied than necessary.
 //!
 //! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
 //! read again. Likewise, a corrupt record must not look torn later, when the evidence of its durability is corrupt too.
 //! This cannot happen either: every record before the cut counts as durable. So does every copy, because the identity
-//! listed its segment only after the copy was synced. Records judged unknown or lost after the cut were copied with
-//! that verdict. So the verdicts of an incarnation that has sent messages are final. An incarnation that died before
-//! the identity listed its segment has sent no message, so the next incarnation may judge differently.
+//! listed the fresh segment only after the copies were synced. Records that lie after the cut and were judged unknown
+//! or lost were copied with that verdict. So the verdicts of an incarnation that has sent messages are final. If an
+//! incarnation died before the identity listed its fresh segment, it has sent no message, so the next incarnation may
+//! judge differently.
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
@@ -76,14 +77,14 @@
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
 //!
 //! # Snapshots
-//! A [`snapshot`] replaces every record up to its index, once the identity lists it. The log then starts with the
-//! oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but those
-//! indexes cannot be mistaken for empty: all of them were committed, and the identity still has the index.
+//! A [`snapshot`] that the identity lists replaces every record up to the snapshot's index. The log then starts with
+//! the oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but the
+//! lost indexes cannot be mistaken for empty: all of them were committed, and the identity still has the last of them.
 //!
 //! # A full disk
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
 //! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So on a full
-//! disk, only creating the *next* segment or a snapshot fails, and nothing relies on either yet. The node
+//! disk, all that fails is the creation of the *next* segment or of a snapshot. Nothing relies on either yet. The node
 //! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
 //! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
 //! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
@@ -96,7 +97,7 @@
 //! is writable again, which may never happen. So nothing becomes durable meanwhile, and nothing is acknowledged as
 //! durable. Everything acknowledged before stays true while this process lives, because it is in memory too. When the
 //! process ends, there are two cases. Either the disk is as it was after the last completed operation, as in an
-//! ordinary crash. Or its content is lost with the directory, and then the member never votes again (H12).
+//! ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
 //! The journal does not read after opening, except for snapshots that peers ask for. It does not retry a failed write:
@@ -160,7 +161,9 @@ const FORMAT_VERSION: u32 = 8;
 /// A position in the journal. Once the ticket is durable, so is everything appended before it was taken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
+    /// How many of the records appended in this incarnation must be durable.
     records: u64,
+    /// The number of the last change of the identity that must be durable.
     identity: u64,
 }
 
@@ -181,7 +184,7 @@ pub struct Identity {
     /// The cluster's id and the disk nonces of its initial members, in member order. Set when the cluster is
     /// bootstrapped.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
-    /// The epoch in which this disk votes, which is that of `promised`. `None` in the first epoch.
+    /// The epoch in which this disk votes: the epoch of the view `promised`. `None` in the first epoch.
     pub entered: Option<Box<EnteredEpoch>>,
 }
 
@@ -213,7 +216,8 @@ pub struct Recovered {
     pub identity: Identity,
     /// Everything up to here is in a snapshot and not in `entries`.
     pub base: Index,
-    /// The snapshot at `base`, if it is undamaged. Otherwise the state up to `base` is lost, but known to be committed.
+    /// The snapshot at `base`, if it is undamaged. If it is damaged, the state up to `base` is lost, but those indexes
+    /// are known to be committed.
     pub snapshot: Option<SnapshotSeal>,
     /// At most one entry for each index, in ascending order.
     pub entries: Vec<RecoveredEntry>,
@@ -234,7 +238,7 @@ pub struct RecoveredEntry {
     pub accepted: Option<(View, Batch)>,
     /// Whether the batch in `accepted` is known to be committed.
     pub committed: bool,
-    /// A newer record whose payload is lost: only its header or slot is readable.
+    /// A record newer than `accepted` whose payload is lost: only its header or slot is readable.
     pub unknown: Option<Unknown>,
     /// Whether the newest record of this index is newer than every unidentified loss, so that the entry is complete.
     pub certain: bool,
@@ -245,8 +249,9 @@ pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> 
     format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
-/// Like [`format`], for a disk that joins a running cluster. It votes once a configuration change includes it.
-/// `random` must be random. Returns `None` if the cluster was bootstrapped with a different configuration.
+/// Like [`format`], for a disk that joins a running cluster. The disk votes once a configuration change includes it.
+/// The disk's nonce is derived from `random`, which must be random. Returns `None` if the cluster was bootstrapped with
+/// a different configuration.
 pub fn format_to_join(
     node: NodeId,
     random: u128,
@@ -288,10 +293,11 @@ pub struct Journal {
     /// Number of the last disk operation in this incarnation.
     last_op: u64,
 
-    /// Inputs for the fresh segment, in field order: the recovered records to copy into it, the cut in the old segment,
-    /// and the number of records in the old segment's predecessor.
+    /// The recovered records to copy into the fresh segment.
     copies: Vec<StoredRecord>,
+    /// For the fresh segment's header: the cut in the old segment.
     cut: u32,
+    /// For the fresh segment's header: the number of records in the old segment's predecessor.
     previous_records: Option<u32>,
 
     /// The current segment, the one being created, and the next one once it is ready for use.
@@ -314,15 +320,18 @@ pub struct Journal {
     unsealed_since: Time,
     /// Since when slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The identity change that has to be durable before any further record is written.
+    /// The number of the identity change that raised the level. No further record is written until it is durable.
     level_change: Option<u64>,
 
-    /// The number of the last record to reach each stage, in field order: appended, in need of a sync soon, included in
-    /// a round, durable, sealed.
+    /// The number of the last record appended. The records of an incarnation are numbered from 1.
     appended: u64,
+    /// The number of the last record that needs a sync soon, because a ticket may wait for it.
     last_urgent: u64,
+    /// The number of the last record included in a round.
     submitted: u64,
+    /// The number of the last durable record.
     synced: u64,
+    /// The number of the last record whose slot is durable.
     sealed: u64,
 }
 
@@ -381,8 +390,8 @@ impl Journal {
         };
         let mut copies = tail.items;
         if !recovered.loss {
-            // Do not copy repaired losses: the `Whole` record does not cover copies made after it, so the copies would
-            // count as new losses.
+            // Do not copy repaired losses. The `Whole` record does not cover copies made after it, so if they were
+            // copied, they would count as new losses.
             copies.retain(|item| *item != StoredRecord::Loss);
         }
         let journal = Journal {
@@ -534,7 +543,7 @@ impl Journal {
         self.is_volatile() || self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
     }
 
-    /// Starts the next group commit, at the end of the driver's loop iteration.
+    /// Starts the next group commit, if one is needed. Called at the end of the driver's loop iteration.
     pub fn flush(&mut self, now: Time, out: &mut Vec<Output>) {
         if self.is_volatile() {
             return;
@@ -666,15 +675,15 @@ impl Journal {
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
     }
 
-    /// The time that a slow but working disk may need to write the current group commit, plus one snapshot block that
-    /// may be queued ahead of it.
+    /// The time that a slow but working disk may need to write both the current group commit and one snapshot block,
+    /// which may be queued ahead of the group commit.
     pub fn transfer_time(&self) -> Span {
         let block = self.snapshots.draft.as_ref().map_or(0, |draft| draft.seal().block);
         TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
     }
 
-    /// Whether too many bytes are waiting for the disk. This is backpressure: callers must not append records that they
-    /// can fetch again later.
+    /// Whether too many bytes are waiting for the disk. This is backpressure: while it is true, callers must not append
+    /// records that they can fetch again later.
     pub fn is_backlogged(&self) -> bool {
         self.backlog() > BACKLOG_BYTES_MAX
     }

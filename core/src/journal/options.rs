@@ -13,7 +13,7 @@ pub struct JournalOptions {
     /// When an acceptance may be acknowledged.
     pub seal: Seal,
     /// How long id slots wait for another group commit before they are written alone. While group commits continue, the
-    /// slots are included in one of them after four times this duration.
+    /// slots wait four times as long, and are then written with the next group commit.
     pub seal_idle: Span,
     /// Whether anything is written to disk.
     pub persistence: Persistence,
@@ -24,7 +24,7 @@ pub struct JournalOptions {
 pub enum Persistence {
     /// Everything is durable before a message that depends on it is sent.
     Durable,
-    /// Nothing is written. A node that stops must never rejoin, because it would break its promises. For benchmarks,
+    /// Nothing is written. A node that stops must never rejoin, because it has forgotten its promises. For benchmarks,
     /// and for clusters whose operator has explicitly accepted the loss of all data.
     None,
 }
@@ -32,11 +32,11 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// Once its data is synced. Corruption can be located if the record is older than 5 * `seal_idle` plus the time
-    /// of three syncs.
+    /// Once its data is synced. A corrupt record can be identified if it is older than 5 * `seal_idle` plus the time of
+    /// three syncs.
     Lazy,
-    /// Once its id slot is synced too. Corruption can be located even in the newest record, at the price of a second
-    /// sync.
+    /// Once its id slot, a second copy of its header, is synced too. Even the newest record can then be identified if
+    /// it is corrupt, at the price of a second sync.
     Eager,
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //!  0 magic       4 crc of what follows   8 payload length   12 ordinal in the segment
 //! 16 disk nonce                         32 segment          40 offset in the segment
-//! 48 first ordinal of its round         52 last ordinal of its round (in a slot, both refer to its seal)
+//! 48 first ordinal of its group commit  52 last ordinal of its group commit (in a slot: first and last of its seal)
 //! 56 number of valid records in the previous segment
 //! 60 kind  61 view's node  62 promised view's node  63 known committed
 //! 64 view's round   72 index   80 batch digest   88 promised view's round
@@ -48,7 +48,7 @@ pub enum Record {
         batch: Batch,
     },
     /// Commits everything up to `index`, using the batches that precede this record. This record needs no sync
-    /// of its own. After a loss it covers only the indexes recorded since that loss: a recovered entry that is
+    /// of its own. After a loss it covers only the indexes recorded since that loss. So a recovered entry that is
     /// not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
     /// known to be committed.
     CommitIndex {
@@ -133,15 +133,21 @@ pub(super) struct Header {
     pub(super) segment: u64,
     pub(super) offset: u64,
     pub(super) ordinal: u32,
+    /// The first and the last ordinal of the record's round: its group commit, not the round of a view. In a slot, they
+    /// are the first and the last ordinal of the slot's seal.
     pub(super) round_first: u32,
     pub(super) round_last: u32,
+    /// Number of valid records in the previous segment.
     pub(super) previous_records: u32,
+    /// Length of the payload in bytes.
     pub(super) length: u32,
+    /// The promised view when the record was written.
     pub(super) promised: View,
     pub(super) kind: Kind,
     pub(super) view: View,
     pub(super) index: Index,
     pub(super) digest: Digest,
+    /// For [`Kind::Unknown`]: whether the lost batch was known to be committed.
     pub(super) committed: bool,
 }
 
@@ -175,7 +181,7 @@ impl Header {
         self
     }
 
-    /// Appends the [`HEADER_BYTES`] bytes.
+    /// Appends the encoded header, [`HEADER_BYTES`] bytes, to `out`.
     pub(super) fn encode(&self, magic: [u8; 4], out: &mut Vec<u8>) {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&magic);
@@ -202,8 +208,8 @@ impl Header {
         out.extend_from_slice(&bytes);
     }
 
-    /// Decodes the header at the start of `bytes`. The caller must compare its segment and offset with where it
-    /// was read.
+    /// Decodes the header at the start of `bytes`. The caller must check that the header's segment and offset match the
+    /// place where the bytes were read.
     pub(super) fn decode(magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
         let bytes: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {
@@ -261,7 +267,8 @@ impl Header {
         })
     }
 
-    /// The record without its payload. Only batches have a payload, so records of other kinds are complete.
+    /// The record as far as the header alone describes it. A record with a batch becomes an unknown record. The other
+    /// kinds have no payload, so they are complete.
     pub(super) fn without_payload(&self) -> StoredRecord {
         let unknown = |committed| StoredRecord::Unknown {
             index: self.index,
@@ -295,8 +302,8 @@ impl Slot {
         if let Slot::Good(header) = self { Some(*header) } else { None }
     }
 
-    /// Decodes the [`SLOT_BYTES`] bytes of an id slot. The caller must compare its ordinal and segment with where it
-    /// was read.
+    /// Decodes the [`SLOT_BYTES`] bytes of an id slot. The caller must check that the slot's ordinal and segment match
+    /// the place where the bytes were read.
     pub(super) fn decode(bytes: &[u8]) -> Slot {
         match Header::decode(SLOT_MAGIC, bytes) {
             Some(header) => Slot::Good(header),

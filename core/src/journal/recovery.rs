@@ -2,9 +2,9 @@
 //!
 //! A *torn* record was being written when the node died. It was never acknowledged, so it is dropped. A *corrupt*
 //! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. Recovery tells
-//! them apart by looking for writes that happen only once a round is durable: its id slots, or a record of a later
-//! round. Each header stores the range of records in its round, and each slot stores the range of records in its seal.
-//! This makes the test exact (H8).
+//! them apart by looking for writes that happen only once a round (a group commit) is durable: the round's id slots, or
+//! a record of a later round. Each header stores the range of records in its round, and each slot stores the range of
+//! records in its seal. This makes the distinction exact (H8).
 
 use super::{
     JournalError,
@@ -46,14 +46,14 @@ enum Verdict {
     Keep,
     /// It was durable, and its header or slot still identifies it.
     Unknown,
-    /// It was never durable: the log ends before it.
+    /// It was never durable: it is dropped, and so is everything after it in the segment.
     Torn,
     /// A durable record was here, and it cannot be identified.
     Loss,
 }
 
-/// The decision table. `has_later_write` is true if there is evidence of a write made after this record's round
-/// was durable.
+/// The decision table. `seal` is the condition of the record's id slot. `has_later_write` is true if there is evidence
+/// of a write made after this record's round was durable.
 fn verdict(body: BodyState, seal: SlotState, has_later_write: bool) -> Verdict {
     match (body, seal, has_later_write) {
         (BodyState::Good, _, _) => Verdict::Keep,
@@ -70,8 +70,8 @@ fn verdict(body: BodyState, seal: SlotState, has_later_write: bool) -> Verdict {
 /// The end of the recovered log, where the new incarnation continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Tail {
-    /// Where the newest segment's last seal begins. Records from here on might be in the page cache only, or lack
-    /// their slots, so they are copied to a fresh segment.
+    /// The first ordinal of the newest segment's last seal. Records from here on might be in the page cache only, or
+    /// lack their slots, so they are copied to a fresh segment.
     pub(super) cut: u32,
     /// Number of records in the segment before the newest, if that is readable.
     pub(super) previous_records: Option<u32>,
@@ -120,7 +120,7 @@ pub(super) fn read_log(
 }
 
 /// The segments to read: all that exist from `oldest` to `newest`, the newest even if it is missing, and the first
-/// missing segment of each gap. A single loss then represents the whole gap.
+/// missing segment of each gap. That missing segment yields a single loss, which represents the whole gap.
 fn segments(files: &[(FileId, u64)], oldest: u64, newest: u64) -> Vec<u64> {
     let mut segments: Vec<u64> = [oldest, newest].into();
     for (file, _) in files {
@@ -178,7 +178,7 @@ fn open_segment(
     Ok(None)
 }
 
-/// The number of records in a segment, as stated by the next segment or the one after that.
+/// The number of records in a segment, as stated by its successor `next`, or by `after`, the successor of `next`.
 fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> SegmentEnd {
     let begin = |segment: &OpenSegment| segment.header.begin;
     let Some(next) = next else { return SegmentEnd::Sealed };
@@ -189,7 +189,8 @@ fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&Op
     count.map_or(SegmentEnd::Sealed, SegmentEnd::Exactly)
 }
 
-/// The number of records in the previous segment, as stated by the first readable record or slot of this one.
+/// The number of records in the predecessor of `segment`, as stated by the first record of `segment`, or else by its
+/// first readable slot.
 fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32> {
     let mut reader = SegmentReader::new(disk, segment, SegmentEnd::Open);
     let first = reader.header_at(segment.header.data_offset(), 0);
@@ -197,7 +198,8 @@ fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32>
     first.or_else(|| slots.find_map(|ordinal| reader.read_slot(ordinal).header())).map(|header| header.previous_records)
 }
 
-/// Passes a segment's records to the fold, and keeps the newest of them in `tail`. Returns the number of records.
+/// Passes a segment's records to the fold. For the newest segment, also keeps those from the cut onward in `tail`.
+/// Returns the number of records in the segment.
 fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: SegmentEnd, fold: &mut Fold, tail: &mut Tail) -> u32 {
     let segment = this.header.segment;
     let mut kept = Vec::new();
@@ -231,9 +233,9 @@ struct SegmentReader<'a> {
     slots: Vec<Slot>,
     /// Every record below this ordinal is known to have been durable.
     durable_records: u32,
-    /// End of the last record located so far.
+    /// The offset just after the last record located so far.
     located_end: u64,
-    /// Records found by searching beyond a gap, if that was necessary.
+    /// The headers that a search found after a damaged header, by ordinal. `None` until a search is necessary.
     search_results: Option<BTreeMap<u32, Header>>,
     /// The ordinal at which the newest seal begins, counting only seals with a readable slot. Every earlier record is
     /// durable and sealed.
@@ -263,8 +265,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Judges the records in order and passes each, or what remains of it, to `keep`. Returns the ordinal at which the
-    /// log ends.
+    /// Judges the records in order and passes each, or what remains of it, to `keep`. Returns the number of records in
+    /// the segment, up to the first torn one.
     fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord)) -> u32 {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
@@ -283,7 +285,7 @@ impl<'a> SegmentReader<'a> {
                 (Some(_), None) => BodyState::HeaderOnly,
                 (None, _) => BodyState::Bad,
             };
-            // Only a record without a slot needs this test, which may search the whole file.
+            // Only a damaged record without a slot needs `was_durable`, which may search the whole file.
             let has_later_write = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
             let known = header.or(slot.header());
             match (verdict(body, SlotState::of(slot), has_later_write), item, known) {
@@ -326,7 +328,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Finds the header of a record: where the previous record ends, where the slot says, or by a search.
+    /// Finds the header of a record: at `next`, where the previous record ends, or at the offset in the slot. Searches
+    /// for it only if neither offset is known.
     fn locate(&mut self, ordinal: u32, next: Option<u64>, slot: Slot) -> Option<Header> {
         let by_slot = slot.header().map(|header| header.offset);
         let offsets = [next, by_slot.filter(|_| by_slot != next)];
@@ -392,6 +395,7 @@ impl<'a> SegmentReader<'a> {
         self.search_results.get_or_insert_default()
     }
 
+    /// Notes what a readable header or slot proves: which records were durable, and which view was promised.
     fn record_evidence(&mut self, header: &Header) {
         // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
         let durable = match self.end {

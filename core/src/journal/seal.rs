@@ -1,11 +1,12 @@
-//! The seal of a disk: a promise that its member never votes again.
+//! The seal of a disk: a promise that its member never votes again. It is unrelated to the seal of a group commit or of
+//! a snapshot.
 //!
-//! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If their
-//! members could vote afterwards, the old cluster might keep running beside the new one. So the identity file is
-//! replaced by a sealed one, which every version of Ios refuses to open:
+//! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If the
+//! members on those disks could vote afterwards, the old cluster might keep running beside the new one. So the identity
+//! file is replaced by a sealed one, which every version of Ios refuses to open:
 //!
 //! ```text
-//! the six slots of the identity, each with a different magic number  a block with the time of the last write
+//! the six slots of the identity, with the seal's magic number in each | a block with the time of the last write
 //! ```
 //! One operation replaces the file, so sealing is atomic. A seal is permanent.
 

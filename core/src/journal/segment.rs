@@ -25,7 +25,7 @@ pub(super) const HEADER_COPIES: usize = 2;
 /// Offset of the id table.
 pub(super) const TABLE_OFFSET: u64 = (HEADER_COPIES * BLOCK_BYTES) as u64;
 
-/// The minimum size in bytes of a segment with room for `records` records.
+/// The minimum size in bytes of a segment whose id table has room for `records` records.
 pub fn segment_bytes_min(records: u32) -> u64 {
     data_offset(records) + BLOCK_BYTES as u64
 }
@@ -72,8 +72,8 @@ pub(super) struct SegmentHeader {
 pub(super) struct IncarnationStart {
     /// This segment replaces the previous segment's records from this ordinal on.
     pub(super) cut: u32,
-    /// Number of records in segment N - 2, where this is segment N. Needed if no record of segment N - 1 states that
-    /// number.
+    /// Number of records in the segment before the previous one. Each record of the previous segment states that number
+    /// too, so this field is needed only if none of them is readable.
     pub(super) previous_records: Option<u32>,
     /// Number of records that were copied here, with their slots, before the identity listed this segment.
     pub(super) copies: u32,
@@ -103,8 +103,8 @@ impl SegmentHeader {
 }
 
 /// Capacity in records, and size in bytes, of a segment that must hold `records` records with a total of `bytes` bytes.
-/// Neither is less than the configured value.
+/// Neither result is less than its setting in `options`.
 pub(super) fn geometry(options: &JournalOptions, records: u32, bytes: u64) -> (u32, u64) {
-    let records = records.max(options.segment_records);
-    (records, options.segment_bytes.max(data_offset(records) + bytes))
+    let capacity = records.max(options.segment_records);
+    (capacity, options.segment_bytes.max(data_offset(capacity) + bytes))
 }

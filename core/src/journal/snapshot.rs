@@ -3,18 +3,21 @@
 //! ```text
 //! snap/<index>.snap   header    block 0          block 1          ...
 //!                     4096      16 + block size  16 + block size  the last one may be shorter
-//! block               crc of what follows 4, number 4, index 8, then its part of the stream
+//! each block          crc of what follows   block number   snapshot's index   a part of the stream
+//!                     4                     4              8                  block size
 //! ```
-//! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. That is better than a rename, or a seal in the file itself: the identity has six copies and survives
-//! the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that
-//! makes the snapshot valid also lists the oldest segment still needed. Before that write the file is a leftover that
-//! the next opening removes; after it, older segments are removed or reused. So a crash between any two disk operations
-//! leaves either the old log, or the snapshot and the log after it.
+//! The *stream* is the content of the snapshot: the bytes that the caller writes, and gets back.
 //!
-//! A segment is dropped only if all its records are at or below the snapshot's index. The segment's promises are also
-//! in the identity. A *loss* in a segment (see [`super::recovery`]) may concern any index, so no segment is dropped
-//! until every loss is repaired, and the repair is durable.
+//! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
+//! all blocks. That is better than to mark it valid by a rename, or by a seal in the file itself: the identity has six
+//! copies and survives the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same
+//! write that makes the snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file
+//! is a leftover that the next opening removes; after that write, older segments are removed or reused. So a crash
+//! between any two disk operations leaves either the old log, or the snapshot and the log that follows the snapshot.
+//!
+//! A segment is dropped only if all its records are at or below the snapshot's index. The promises in its headers are
+//! not lost with it, because the identity has them too. A *loss* in a segment (see [`super::recovery`]) may concern any
+//! index, so no segment is dropped until every loss is repaired, and the repair is durable.
 //!
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
@@ -45,7 +48,7 @@ pub const READS_MAX: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
 /// Maximum number of obsolete files kept for reuse as segments. Snapshots are not aligned with segments: for a
-/// while no file is freed, then two at once. If only one were kept, every other segment would be a new file.
+/// while no file is freed, then two at once. If only one were kept, every second segment would need a new file.
 const SPARES_MAX: usize = 2;
 
 /// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
@@ -69,6 +72,7 @@ struct Header {
     node: NodeId,
     nonce: DiskNonce,
     index: Index,
+    /// How many bytes of the stream each block holds.
     block: u32,
 }
 
@@ -88,7 +92,8 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Starts a snapshot of the state after `index`. Returns the draft and the operation that creates its file.
+    /// Starts a snapshot of the state after `index`, with `block` bytes of its stream in each block. Returns the draft
+    /// and the operation that creates its file.
     pub(super) fn begin(
         identity: &Identity,
         index: Index,
@@ -137,7 +142,7 @@ pub(super) struct Snapshots {
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
     pub(super) to_remove: VecDeque<FileId>,
-    /// Block reads in progress.
+    /// Block reads in progress: the operation, the snapshot, and the block's number.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
     /// Finished block reads that the caller has not taken yet.
     pub(super) finished_reads: VecDeque<(SnapshotSeal, u64, BlockRead)>,
@@ -145,7 +150,7 @@ pub(super) struct Snapshots {
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
-    /// The segments whose files can be reused, ascending. All of them were filled by this incarnation.
+    /// The segments whose files can be reused once they are obsolete, ascending. This incarnation filled all of them.
     pub(super) reusable: VecDeque<u64>,
     /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
@@ -174,7 +179,7 @@ impl Snapshots {
         draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
     }
 
-    /// Handles a completed block read. A failed read never stops the node.
+    /// Handles a completed block read, and returns whether `op` was one. A failed read never stops the node.
     pub(super) fn complete_read(&mut self, op: OpId, result: &DiskResult) -> bool {
         let Some(position) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
         let (_, seal, number) = self.reads.swap_remove(position);
@@ -211,7 +216,7 @@ impl Snapshots {
         true
     }
 
-    /// Handles the completion of any other operation.
+    /// Handles the successful completion of an operation on the draft or on an obsolete file.
     pub(super) fn complete_op(&mut self, op: OpId) {
         self.obsolete_ops.retain(|(obsolete_op, _)| *obsolete_op != op);
         if let Some(draft) = self.draft.as_mut().filter(|draft| draft.op == Some(op)) {
@@ -237,7 +242,7 @@ impl Snapshots {
         self.to_remove.extend(others.into_iter().map(FileId::Segment));
     }
 
-    /// The oldest segment with a record above `index`.
+    /// The oldest segment with a record above `index`. If no earlier segment has one, that is the segment `current`.
     fn oldest_above(&self, index: Index, current: u64) -> u64 {
         let above = self.segments.iter().find(|(_, highest)| *highest > index);
         above.map_or(current, |(segment, _)| *segment)
@@ -302,8 +307,8 @@ impl Journal {
         draft.op = Some(op);
     }
 
-    /// Seals the snapshot: it becomes valid once the identity that lists it is durable. All its blocks are already
-    /// durable.
+    /// Seals the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot must
+    /// be durable already.
     pub fn seal_snapshot(&mut self) {
         assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
         let current = self.current_segment();
@@ -363,7 +368,7 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// A file was created or sealed, so the disk is not full any more.
+    /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was sealed.
     pub(super) fn clear_disk_full(&mut self) {
         self.disk_full = None;
         self.snapshots.are_removals_paused = false;
@@ -437,7 +442,8 @@ fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
     is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))
 }
 
-/// Reads a whole snapshot and passes each block to `consume`. Returns whether every block is valid and accepted.
+/// Reads a whole snapshot and passes each block to `consume`. Returns whether all blocks are valid and `consume` has
+/// returned true for each.
 pub(super) fn read_snapshot(
     disk: &mut dyn ReadDisk,
     seal: &SnapshotSeal,

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// Payloads of at least this many bytes are written from their own buffer; smaller ones are copied into a common one.
 const ZERO_COPY_BYTES_MIN: usize = 4096;
-/// Once this many slots are pending, the next group commit writes them. That many slots fill four disk blocks.
+/// Once this many id slots are unwritten, the next round (group commit) writes them. They fill four disk blocks.
 const PENDING_SLOTS_MAX: usize = 128;
 
 /// The state of the journal's segments.
@@ -44,10 +44,13 @@ pub(super) enum WriterStage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
+    /// The maximum number of records that it can hold.
     records: u32,
+    /// The size of its file in bytes.
     size: u64,
     /// Number of valid records in the previous segment.
     previous_records: u32,
+    /// The ordinal of the next record: how many records precede it in this segment.
     next_ordinal: u32,
     next_offset: u64,
     /// The highest index in any of its records.
@@ -60,7 +63,7 @@ pub(super) struct Creation {
     pub(super) op: OpId,
     pub(super) since: Time,
     segment: Segment,
-    /// The obsolete segment whose file is reused.
+    /// The number of the obsolete segment whose file is reused.
     pub(super) old: Option<u64>,
 }
 
@@ -72,7 +75,7 @@ pub(super) struct Round {
     segment: u64,
     /// Number of appended records that become durable with this write.
     records: u64,
-    /// Number of records that are sealed once this write completes.
+    /// The journal's total of sealed records once this write completes. It includes those that were sealed earlier.
     sealed_records: u64,
     bytes: usize,
     /// The headers of the records in this write, to be written as slots later.
@@ -82,7 +85,7 @@ pub(super) struct Round {
 /// One disk write under construction. Small pieces share a buffer, large payloads are written from their own buffers.
 struct WriteBuilder {
     buffer: Vec<u8>,
-    /// Offset in the file, and its content.
+    /// Each piece, with the file offset at which it is written.
     pieces: Vec<(u64, Piece)>,
 }
 
@@ -120,7 +123,7 @@ impl Segment {
         u64::from(self.next_ordinal) + ordinals <= u64::from(self.records) && self.next_offset + bytes <= self.size
     }
 
-    /// Whether to create the next segment now.
+    /// Whether half of the slots or half of the data area is used. Then it is time to create the next segment.
     fn is_half_full(&self) -> bool {
         self.next_ordinal >= self.records / 2 || self.next_offset >= self.size / 2 + self.data_offset() / 2
     }
@@ -177,7 +180,7 @@ impl Journal {
         self.segment().number
     }
 
-    /// Whether the identity may be written. It must not be written before the initial segment is complete, or it
+    /// Whether the identity may be written. If it were written before this incarnation's first segment is complete, it
     /// would record the new incarnation together with the old segment.
     pub(super) fn may_write_identity(&self) -> bool {
         !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
@@ -259,7 +262,7 @@ impl Journal {
     }
 
     /// Continues the switch to the next segment: seals the current one, and creates the next if there is none or it is
-    /// too small.
+    /// too small for the first staged record.
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
         let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
         let fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
@@ -305,7 +308,7 @@ impl Journal {
         }
     }
 
-    /// Writes the first `count` staged records, and the waiting slots if they are due.
+    /// Writes the first `count` staged records, and the unwritten slots of earlier rounds if they are due.
     fn start_round(&mut self, now: Time, count: usize, out: &mut Vec<Output>) {
         assert!(self.round.is_none(), "one round at a time");
         let mut staged = core::mem::take(&mut self.staged);
@@ -328,7 +331,7 @@ impl Journal {
         self.deferred_since = None;
     }
 
-    /// Whether a round that starts now also writes the waiting slots. A round that no client waits for always does.
+    /// Whether a round that starts now also writes the unwritten slots. A round that no client waits for always does.
     fn wants_seal(&self, now: Time) -> bool {
         let has_no_waiter = self.last_urgent <= self.submitted;
         let due = self.unsealed_since + self.options.seal_delay_under_load() <= now
@@ -410,8 +413,8 @@ impl WriteBuilder {
         Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), pieces: Vec::new() }
     }
 
-    /// Adds the slots of one seal. Each slot holds the ordinals of the seal's first and last record, just as each
-    /// record holds those of its round.
+    /// Adds the slots of one seal. In a slot, `round_first` and `round_last` are the ordinals of the first and last
+    /// record of the seal, which may span several rounds.
     fn slots(&mut self, headers: &[Header]) {
         let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return };
         let (round_first, round_last) = (first.ordinal, last.ordinal);

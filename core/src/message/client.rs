@@ -40,10 +40,10 @@ impl fmt::Display for ReadMode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClientRequest {
     /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
-    /// number instead, and an inquiry by the request that it refers to.
+    /// number instead. An inquiry is identified by the request that it asks about.
     pub tag: u64,
-    /// Who sent the request. A frame carries only the name of the program. The driver adds the other fields: see
-    /// [`ClientRequest::set_caller`].
+    /// Who sent the request. On the wire, the caller has only the name of the client's program. The driver adds the
+    /// caller's other fields: see [`ClientRequest::set_caller`].
     pub caller: Caller,
     pub body: Body,
 }
@@ -55,7 +55,7 @@ pub enum Body<P = Bytes> {
     Hello,
     /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
     /// connection, with the name of its program, and sends no other request until it has the answer. Unless the tag is
-    /// [`ANNOUNCEMENT`], the connection also gets announcements from then on.
+    /// [`ANNOUNCEMENT`], the node also announces later changes of the members on this connection.
     Members,
     /// Opens a session.
     Register,
@@ -97,7 +97,7 @@ pub enum Body<P = Bytes> {
         /// The first revision whose events are wanted.
         from: Revision,
         /// The number of bytes that the member may send before it waits for more credit. The events of one revision are
-        /// sent together, so the member may exceed the credit by one revision.
+        /// sent together, so the member may exceed the credit by the events of one revision.
         credit: u32,
         /// The keys to watch.
         payload: P,
@@ -117,7 +117,7 @@ pub enum Body<P = Bytes> {
 pub enum Admin {
     /// Asks for the node's status.
     Status,
-    /// Asks for the node's status, and that of its process, disk and machine.
+    /// Asks for the node's status, and for the state of its process, disk and machine.
     Report,
     /// Asks for the configuration, the members and the learners, with their disks and addresses.
     Roster,
@@ -135,9 +135,9 @@ pub enum Admin {
         /// Make the change even if the failure of a new disk would then stop the cluster.
         force: bool,
     },
-    /// Asks for a snapshot that covers everything up to `above`, for a backup. A node that has no such snapshot starts
-    /// to take one. It responds with [`ClientResponse::Snapshot`] at once, so the client repeats the request until the
-    /// snapshot exists.
+    /// Asks for a snapshot whose index is at least `above`, for a backup. A node that has no such snapshot starts to
+    /// take one. The node responds with [`ClientResponse::Snapshot`] at once, without waiting for the snapshot, so the
+    /// client repeats the request until the snapshot exists.
     Snapshot { above: Index },
     /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
@@ -260,8 +260,8 @@ pub enum ClientResponse<P = Bytes> {
         report: Box<Report>,
     },
     /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless they
-    /// take several megabytes. Such a revision is split over several responses. All but the last of these
-    /// contain only events of that revision, and both their `from` and their `next` equal that revision.
+    /// take several megabytes. Such a revision is split over several responses. Each of these responses except the last
+    /// contains only events of that revision, and has both `from` and `next` equal to that revision.
     Events {
         /// From the request.
         tag: u64,
@@ -270,7 +270,7 @@ pub enum ClientResponse<P = Bytes> {
         /// The response has every event in `from..next`. A new watch that starts at `next` continues this one without a
         /// gap.
         next: Revision,
-        /// The events, as the service encodes them. It may be empty.
+        /// The events, as the service encodes them. The payload may be empty.
         payload: P,
     },
     /// The node's durable snapshot.
@@ -286,10 +286,12 @@ pub enum ClientResponse<P = Bytes> {
     SnapshotBlock { tag: u64, payload: P },
     /// The response to `Roster`.
     Roster { tag: u64, roster: Box<Roster> },
-    /// The response to `Inquire`. With the tag [`ANNOUNCEMENT`], it reports that a long request is still arriving.
+    /// The response to `Inquire`. If `request` is the tag [`ANNOUNCEMENT`], the response is unsolicited, and reports
+    /// that the bytes of a large request are still arriving.
     Progress {
         request: RequestKey,
-        /// Whether the request is a write or a registration that is queued or proposed.
+        /// Whether the request is queued, proposed or forwarded. This is only ever true of writes and of session
+        /// requests, such as registrations.
         is_pending: bool,
     },
 }
@@ -367,7 +369,7 @@ pub enum Refusal {
         /// A retry sooner than this would probably be refused too. Zero if the node has no estimate.
         retry_after: Span,
     },
-    /// Not queued: the service rejects the request, for this reason.
+    /// Not queued: the service rejects the request. The text says why.
     Invalid(String),
     /// Not queued: the request is over a size limit.
     TooLarge {
@@ -388,18 +390,18 @@ pub enum Refusal {
     Stale,
     /// Not queued: this node does not serve this kind of read.
     NotServed { mode: ReadMode },
-    /// The leadership was not transferred, for this reason.
+    /// The leadership was not transferred. The text says why.
     NoTransfer(String),
     /// Not queued: the leader's disk accepts no writes, and the other members cannot commit without that disk.
     NoStorage,
-    /// Not queued: the service holds more than this many bytes, and the request would add more.
+    /// Not queued: the service holds more than `limit` bytes, and the request would add more.
     Full { limit: u64 },
     /// The watch has ended, because some of its events are no longer in the history.
     Compacted {
         /// The oldest revision at which a watch can start.
         oldest: Revision,
     },
-    /// The configuration was not changed, for this reason.
+    /// The configuration was not changed. The text says why.
     NoChange(String),
     /// Not queued: an operator has raised an alarm that forbids the request.
     Alarm(AlarmKind),

@@ -24,14 +24,14 @@ pub enum PeerMessage<P = Batch> {
     Refused { nonce: DiskNonce, incarnation: Incarnation, why: LinkRefusal },
     /// Pre-vote: asks whether the receiver would promise `view`. Changes no state.
     PreVote {
-        /// The view for which the sender would be a candidate.
+        /// The view for which the sender will be a candidate if the pre-vote succeeds.
         view: View,
     },
     /// The answer to `PreVote`.
     PreVoteReply {
         /// From the request.
         view: View,
-        /// Whether the sender also believes that its leader has failed.
+        /// Whether the sender of this reply, too, believes that the leader has failed.
         missing_leader: bool,
         /// The highest view that the sender has promised.
         promised: View,
@@ -57,7 +57,7 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         index: Index,
         batch: P,
-        /// The leader's commit index at the time of its proposal; never that of a delegate.
+        /// The leader's commit index at the time of its proposal, even if a delegate sends the message.
         commit_index: Index,
         /// The replica that counts the acceptances: the leader or its delegate.
         coordinator: NodeId,
@@ -75,7 +75,7 @@ pub enum PeerMessage<P = Batch> {
     /// The leader's heartbeat.
     Heartbeat {
         view: View,
-        /// The number of the heartbeat within its view. Acknowledgements repeat it.
+        /// The number of the heartbeat within its view, unrelated to the view's own round. Acknowledgements repeat it.
         round: u64,
         /// The leader's commit index; zero until it has committed the entries that it recovered in phase 1.
         commit_index: Index,
@@ -83,7 +83,7 @@ pub enum PeerMessage<P = Batch> {
     /// Acknowledges a heartbeat: the sender follows `view`.
     HeartbeatAck {
         view: View,
-        /// The number of the heartbeat. It also acknowledges all earlier ones.
+        /// The number of the acknowledged heartbeat. The message also acknowledges all earlier heartbeats.
         round: u64,
         /// Set if the sender's log is incomplete or has an unreadable record: everything up to here must be committed
         /// to repair the log. The index is zero if the sender is waiting for a snapshot, and so cannot lead.
@@ -159,9 +159,9 @@ pub enum PeerMessage<P = Batch> {
         /// The snapshot must include at least this index.
         above: Index,
     },
-    /// Offers the sender's newest snapshot, because the requested entries have been compacted away.
+    /// Offers the sender's newest snapshot, because the entries that the receiver asked for have been compacted away.
     SnapshotOffer { seal: SnapshotSeal },
-    /// Asks for block `next` of a snapshot. All blocks before it are durable at the sender.
+    /// Asks for block `next` of a snapshot. All blocks before it are durable at the member that asks.
     SnapshotAck { seal: SnapshotSeal, next: u64 },
     /// One block of a snapshot.
     SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },
@@ -169,7 +169,7 @@ pub enum PeerMessage<P = Batch> {
     Diverged {
         /// The index after which the states were compared.
         index: Index,
-        /// The hash of the leader's state there.
+        /// The hash of the leader's state after that index.
         state_hash: u64,
     },
     /// The sender has transferred its leadership, and releases its lease.
@@ -194,9 +194,10 @@ pub enum PeerMessage<P = Batch> {
     Launched(Box<Launch>),
     /// The sender's [`PeerStatus`], sent periodically on links where one end has no vote.
     Standing(Box<PeerStatus>),
-    /// Like `Accept`, for a receiver that may have the batch already. It never overtakes an earlier copy of the batch.
+    /// Like `Accept`, but with only the batch's digest, for a receiver that may have the batch already. This message
+    /// never overtakes an earlier message that carries the batch.
     AcceptDigest(Box<AcceptDigest>),
-    /// The answer to `AcceptDigest` if the sender lacks the batch.
+    /// The answer to `AcceptDigest` from a member that lacks the batch.
     Missing {
         view: View,
         index: Index,
@@ -206,12 +207,12 @@ pub enum PeerMessage<P = Batch> {
     /// A candidate asks for batches that were omitted from promises. If `wanted` is empty, the message only shows
     /// that the candidate is alive.
     BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
-    /// The answer to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. They may be
+    /// The answer to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. The batches may be
     /// uncommitted.
     Batches { batches: Vec<(Index, P)> },
     /// Asks for a `ProbeAck`.
     Probe(Probe),
-    /// Echoes a probe. It never overtakes bulk data that the sender has sent before.
+    /// Echoes a probe. The echo never overtakes bulk data that the sender has sent before.
     ProbeAck(Probe),
     /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
@@ -249,7 +250,7 @@ pub struct AcceptDigest {
     pub attempt: u32,
 }
 
-/// The sender's state at the time of a probe. The receiver echoes it without interpreting it.
+/// The sender's state at the time of a probe. The receiver echoes this state without interpreting it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Probe {
     pub incarnation: Incarnation,
@@ -278,7 +279,7 @@ pub struct PeerStatus {
     pub commit_index: Index,
     /// Whether the disk has no vote, and has not been removed.
     pub wants_vote: bool,
-    /// Its own addresses, from its options.
+    /// The sender's own addresses, from its options.
     pub addresses: Addresses,
 }
 
@@ -428,8 +429,9 @@ pub struct Hello {
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// Whether the sender knows that the bootstrap is durable at every initial member.
     pub complete: bool,
+    /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
-    /// Whether the sender waits for the receiver's `Hello`.
+    /// Whether the sender asks for an answer: it waits for the receiver's `Hello`.
     pub answer: bool,
 }
 
@@ -446,9 +448,9 @@ pub enum LinkRefusal {
     Stranger,
     /// The id is known to belong to another disk: the directory was emptied or replaced.
     Disk,
-    /// A later incarnation of the same disk is known: this is an old copy, or two processes use one directory.
+    /// A later incarnation of the same disk is known: the node runs on an old copy, or two processes use one directory.
     Incarnation,
-    /// Another disk votes for this id in the sender's epoch, and is connected.
+    /// Another disk votes for this id, and is connected. The epoch is that of the member that refuses.
     Taken(Epoch),
 }
 
@@ -484,11 +486,12 @@ pub struct Promise<P = Batch> {
     pub to: Index,
     /// One past the last index at which the sender holds anything.
     pub end: Index,
-    /// Everything up to here was compacted away when the chunk was made.
+    /// Everything up to and including this index had been compacted away when the chunk was made.
     pub compacted_below: Index,
     /// The sender knows everything up to here to be committed.
     pub commit_index: Index,
-    /// The sender cannot identify every record it lost: only entries marked `certain` are known to be complete.
+    /// Whether the sender's log is incomplete. If so, a newer record may have been lost at any index whose entry is not
+    /// marked `certain`.
     pub loss: bool,
     /// In ascending order of index.
     pub entries: Vec<PromiseEntry<P>>,
@@ -502,16 +505,16 @@ pub struct PromiseEntry<P = Batch> {
     pub accepted: Option<(View, P)>,
     /// The view and the digest of the last accepted batch. Sent in place of `accepted`, to keep the promise short.
     pub omitted: Option<(View, Digest)>,
-    /// Whether that batch is known to be committed.
+    /// Whether the last accepted batch is known to be committed.
     pub committed: bool,
-    /// A newer record whose payload is lost.
+    /// A record that is newer than the last accepted batch, and whose payload is lost.
     pub unknown: Option<Unknown>,
-    /// Whether the entry is complete even if the sender has lost other records.
+    /// Whether it is known that no newer record of this index was lost, even if the sender's log is incomplete.
     pub certain: bool,
 }
 
 impl PromiseEntry {
-    /// The view and the digest of the last accepted batch, whether or not the batch is here.
+    /// The view and the digest of the last accepted batch, whether the entry includes the batch or omits it.
     pub fn acceptance(&self) -> Option<(View, Digest)> {
         self.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())).or(self.omitted)
     }

@@ -66,20 +66,20 @@ pub struct Status {
     pub role: Role,
     /// The highest view that it has promised.
     pub view: View,
-    /// The leader that it follows, or itself.
+    /// The leader that it follows, or the node itself if it leads.
     pub leader: Option<NodeId>,
     /// The ids of all members.
     pub members: Vec<NodeId>,
     /// The node itself, and the members to which it has a verified link.
     pub reachable: Vec<NodeId>,
     pub commit_index: Index,
-    /// Everything up to here is executed.
+    /// All entries up to this index are executed.
     pub applied: Index,
     /// The last index in its log.
     pub last: Index,
     /// Number of requests that have changed the service's state.
     pub revision: Revision,
-    /// Hash of the state after `applied`.
+    /// Hash of the state after the entry at index `applied` was executed.
     pub state_hash: u64,
     /// Number of open sessions.
     pub sessions: u64,
@@ -96,7 +96,7 @@ pub struct Report {
     pub status: Status,
     /// The client addresses of the members, as far as this node knows.
     pub client_addresses: BTreeMap<NodeId, String>,
-    /// Commands that wait to be proposed.
+    /// Number of commands that wait to be proposed.
     pub queued: Utilization,
     /// Number of batches in the node's log.
     pub kept: Utilization,
@@ -106,7 +106,7 @@ pub struct Report {
     /// log.
     pub lag: Option<u64>,
     pub usage: Usage,
-    /// How members were started. Covers this member, and every peer that it has connected to since its own start.
+    /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
     /// Filled in by the driver.
     pub host: Host,
@@ -128,7 +128,7 @@ pub struct Usage {
 /// An alarm of etcd's API. An alarm that an operator raises is replicated, and stays until an operator clears it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The member id that the operator specified. The alarm applies to the whole cluster regardless.
+    /// The member id that the operator specified. Whatever the id, the alarm applies to the whole cluster.
     pub member: u64,
     pub kind: AlarmKind,
 }
@@ -182,7 +182,7 @@ impl Launch {
     }
 }
 
-/// A used amount and its limit. Both are zero if there is no limit, or it is unknown.
+/// A used amount and its limit. Both are zero if there is no limit, or the limit is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Utilization {
     pub used: u64,
@@ -212,7 +212,7 @@ pub struct Host {
     pub peer_addresses: BTreeMap<NodeId, String>,
     /// Whether acknowledged data survives a power failure.
     pub durable: bool,
-    /// The 99th percentile of the duration of the last few thousand group commits; zero if there were none.
+    /// The 99th percentile of the durations of the last few thousand group commits; zero if there were none.
     pub sync_p99: Span,
     /// Used and total bytes of the file system that holds the data directory.
     pub disk: Utilization,
@@ -220,7 +220,7 @@ pub struct Host {
     pub memory: Utilization,
     /// Number of client connections, over all protocols.
     pub clients: Utilization,
-    /// The file descriptors that the process would need at its connection limit, and its limit on open files.
+    /// How many file descriptors the process would need if it reached its connection limit, and how many it may open.
     pub files: Utilization,
     /// Whether the data directory accepts writes.
     pub storage: Storage,
@@ -258,7 +258,7 @@ pub struct Certificate {
     pub reload_error: Option<String>,
     /// Whether its extended key usage allows server authentication.
     pub is_for_servers: bool,
-    /// Any other defect of the loaded certificate files (not dates or key usage) that may make some clients fail.
+    /// A defect of the loaded certificate files, other than dates or key usage, that may make some clients fail.
     pub defect: Option<String>,
 }
 

@@ -9,11 +9,11 @@ pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
 /// Identifies a snapshot and proves that it is complete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SnapshotSeal {
-    /// The last index in the snapshot.
+    /// The last log index that the snapshot covers.
     pub index: Index,
     /// Hash of the state in the snapshot.
     pub state_hash: u64,
-    /// How many bytes of the snapshot stream each block holds. The last block may hold fewer.
+    /// The block size: how many bytes of the snapshot stream each block holds. The last block may hold fewer.
     pub block: u32,
     /// The length of the whole snapshot stream in bytes.
     pub length: u64,
@@ -27,7 +27,7 @@ impl SnapshotSeal {
         self.length.div_ceil(u64::from(self.block.max(1)))
     }
 
-    /// How many bytes of the snapshot stream block `number` holds.
+    /// How many bytes of the snapshot stream are in the block with this `number`.
     pub fn bytes_of(&self, number: u64) -> usize {
         let remaining = self.length.saturating_sub(number.saturating_mul(u64::from(self.block)));
         remaining.min(u64::from(self.block)) as usize

@@ -16,7 +16,7 @@ use alloc::{
     vec::Vec,
 };
 
-/// The connections to notify of a change, and the last known addresses, for detecting a change.
+/// The connections to notify of a change, and the last known addresses, by which a change is detected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcements {
     pub(super) subscribers: BTreeSet<ConnectionId>,
@@ -40,11 +40,12 @@ impl<S: Service> Node<S> {
         ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses() }
     }
 
-    /// Sends the addresses to all subscribers if they have changed.
+    /// If the addresses have changed, sends them to all subscribers.
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
         let log = self.replica.log();
-        // The addresses change when the log reaches an epoch, and the members change later, when the replica enters it.
+        // The addresses change when the log reaches an epoch. The members change later, when the replica enters that
+        // epoch.
         let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.members());
         if self.announcements.source.replace(source) != Some(source) {
             self.announce_if_changed(out);

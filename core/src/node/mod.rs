@@ -10,8 +10,8 @@
 //!   after each input: act on newly durable records; execute and answer committed commands; process one more block
 //!   of a snapshot that is being taken or received
 //! ```
-//! A large batch is executed only after the urgent output: journal records and the next proposal. The
-//! driver performs that output and wakes the node again, which then executes while disks and peers work.
+//! A large batch is executed only after the urgent output: journal records and the next proposal. The driver performs
+//! that output and wakes the node again. The node then executes the batch while disks and peers work.
 
 mod announcements;
 mod ready_reads;
@@ -115,8 +115,8 @@ impl fmt::Display for OpenError {
 
 impl core::error::Error for OpenError {}
 
-/// Up to this many commands or batches are executed immediately, even if urgent output is waiting, because that
-/// takes less time than another iteration of the driver's loop.
+/// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
+/// than another iteration of the driver's loop. A batch without commands counts as one command.
 const INLINE_APPLY_MAX: usize = 8;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned and compared between steps.
@@ -131,13 +131,14 @@ pub struct Node<S> {
     rng: ChaCha8Rng,
     journal: Journal,
     replica: Replica,
+    /// The replicated state machine: the service with its sessions.
     machine: Machine<S>,
     /// All entries up to this index have been executed.
     applied: Index,
-    /// Whether the last step postponed the execution of batches, so that its output could be sent first. Then the next
-    /// step begins by executing them.
+    /// Whether the last step postponed the execution of batches, so that its output could be sent first. If so, the
+    /// next step begins by executing those batches.
     is_execution_deferred: bool,
-    /// The configurations that result from the log up to `applied`.
+    /// The configurations that result from the log up to `applied`. Unrelated to the service's history of revisions.
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
@@ -148,7 +149,7 @@ pub struct Node<S> {
     durable_snapshot_revision: Revision,
     /// The revision of the most recently started snapshot.
     started_snapshot_revision: Revision,
-    /// The largest size of the service's history since a snapshot was last begun, requested or restored.
+    /// The largest size of the service's history of revisions since a snapshot was last begun, requested or restored.
     peak_history_bytes: u64,
     /// Clients that wait for a block of the durable snapshot.
     block_requests: Vec<BlockRequest>,
@@ -223,7 +224,8 @@ impl<S: Service> Node<S> {
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
         check_gaps(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
-        // A candidate only adds one to the highest round seen, so valid rounds stay far below twice `ROUND_MAX`.
+        // A candidate only adds one to the highest round seen, so the rounds of valid views stay far below twice
+        // `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
@@ -337,15 +339,15 @@ impl<S: Service> Node<S> {
                 let is_urgent = self.wake(out);
                 return self.after_input(out, is_urgent);
             }
-            // The node is about to stop, but must first record why.
+            // A retiring node is about to stop anyway, but must first record why.
             Input::Shutdown if matches!(self.phase, Phase::Retiring { .. }) => {}
             Input::Shutdown => self.shut_down(out),
         }
         self.after_input(out, false);
     }
 
-    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::Turn` is due as soon as the
-    /// driver has fed all other ready input: it ends the loop iteration.
+    /// When the driver must feed [`Input::Wake`], and for which timer. A *turn* is one iteration of the driver's loop.
+    /// `Timer::Turn` ends the turn, and is due as soon as the driver has fed all other ready input.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
             return None;
@@ -370,8 +372,8 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// Consumes a member that will never vote again. Returns the state in its snapshot (`None` if that is lost),
-    /// and its phase 1 response for all entries above the snapshot.
+    /// Consumes a member that will never vote again. Returns the state in its snapshot, or `None` if that state is
+    /// lost. Also returns the member's phase 1 response for all entries above the snapshot.
     pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
@@ -457,7 +459,7 @@ impl<S: Service> Node<S> {
         self.replica.roster(self.now, &self.config.configuration)
     }
 
-    /// The addresses of the members in the epoch of this node. They may change with [`Note::Entered`] and
+    /// The addresses of the members in this node's epoch. The addresses may change with [`Note::Entered`] and
     /// [`Note::Installed`].
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
         self.replica.addresses()
@@ -518,7 +520,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers
-    /// stale reads: everything it has executed is committed, and it may hold the last copy.
+    /// stale reads: everything it has executed is committed, and it may hold the last copy of the data.
     fn serves_reads(&self) -> bool {
         self.participates() || self.phase == Phase::Opening
     }
@@ -528,7 +530,7 @@ impl<S: Service> Node<S> {
         matches!(self.phase, Phase::Running | Phase::TransferringLeadership)
     }
 
-    /// Shuts down. A leader transfers its leadership first; a second call does not wait for the transfer.
+    /// Shuts down. A leader transfers its leadership first, unless a second call cuts the wait for the transfer short.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
             self.phase = Phase::TransferringLeadership;
@@ -593,7 +595,7 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether the end of the loop iteration produces urgent output: messages or journal writes.
+    /// Whether ending the loop iteration now would produce urgent output: messages or journal writes.
     fn has_urgent_output(&self) -> bool {
         self.journal.wants_flush() || self.replica.wants_turn(self.now, self.machine.next_expiry())
     }
@@ -604,6 +606,7 @@ impl<S: Service> Node<S> {
         (log.base()..log.commit_index()).contains(&self.applied)
     }
 
+    /// Whether more than [`INLINE_APPLY_MAX`] committed commands wait for execution.
     fn has_large_apply_backlog(&self) -> bool {
         let log = self.replica.log();
         let waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));

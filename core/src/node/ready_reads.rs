@@ -2,13 +2,14 @@
 //!
 //! A short query may have a long result. So one step answers a bounded number of bytes, and a client whose send buffer
 //! is full gets no more answers until the buffer has drained. A read is evaluated when it is answered. The state may
-//! have changed since the read became ready. That is linearizable, because the read has not been answered yet.
+//! have changed since the read became ready. The result is still linearizable, because the read was in progress during
+//! those changes.
 
 use crate::{ids::ConnectionId, replica::reads::Read};
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-/// The limit in bytes for `queue`; `slow` has its own limit of the same size. Further reads are refused.
+/// Maximum bytes of the reads in `queue`, and separately of those in `slow`. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes of reads deferred for one slow client. The last read added may take the total above this.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
@@ -20,7 +21,8 @@ pub(super) struct ReadyReads {
     queue: VecDeque<Read>,
     /// Bytes of the reads in `queue`.
     queued_bytes: usize,
-    /// Reads from clients whose send buffer was full when it was their turn.
+    /// The slow clients, with their deferred reads. A client is slow from the moment its send buffer is full until the
+    /// buffer has drained and no deferred read is left.
     slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
     deferred_bytes: usize,

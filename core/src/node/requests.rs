@@ -23,12 +23,12 @@ use bytes::Bytes;
 /// Maximum bytes of read results in one step; the last result may exceed the limit. A short query may have a long
 /// result, and the driver must be able to notice a slow client before too many results have piled up.
 const ANSWER_BYTES_PER_STEP: usize = 1 << 20;
-/// Each result counts as at least this many bytes.
+/// Each read is charged this many bytes of [`ANSWER_BYTES_PER_STEP`], in addition to the length of its result.
 const ANSWER_BYTES_MIN: usize = 64;
 /// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
 
-/// The response to a request, or `None` if the response is sent later.
+/// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
 pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
 
 impl<S: Service> Node<S> {
@@ -185,7 +185,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Answers reads until their results total [`ANSWER_BYTES_PER_STEP`] bytes. Also answers one read from a slow
-    /// client, so that the others cannot starve it.
+    /// client, so that other clients cannot starve the slow ones.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;

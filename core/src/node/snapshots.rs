@@ -1,11 +1,11 @@
 //! The node's part in snapshots: it encodes its own state, and restores a state received from a peer.
 //!
 //! A snapshot is taken in small steps: each time the disk has written a block, the next one is encoded from a bounded
-//! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, it
-//! replaces that state in one step.
+//! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, the
+//! restored state replaces the current one all at once.
 //!
-//! For a backup, a client copies the newest snapshot block by block. That file is already on disk, so the event loop
-//! does little more than send it.
+//! For a backup, a client copies the newest snapshot block by block. The snapshot is already on disk, so the event
+//! loop does little more than send it.
 
 use super::{Node, Phase, requests::RequestOutcome};
 use crate::{
@@ -43,9 +43,9 @@ impl<S: Service> Node<S> {
             && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
     }
 
-    /// Requests a snapshot after the service has compacted much of its history. A restart would otherwise rebuild all
-    /// of that history, only to discard it again. The discarded part must be at least half the size of what remains,
-    /// which keeps the cost of snapshots proportional to the writes.
+    /// Requests a snapshot after the service has compacted much of its history. Without a new snapshot, a restart would
+    /// rebuild all of that history, only to discard it again. The discarded part must be at least half the size of the
+    /// remaining state and history. This rule keeps the cost of snapshots proportional to the writes.
     #[inline]
     pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
@@ -104,7 +104,7 @@ impl<S: Service> Node<S> {
         self.replica.compact();
     }
 
-    /// Encodes the next block of the snapshot that is being taken, or seals it after the last one.
+    /// Encodes the next block of the snapshot that is being taken, or seals the snapshot after its last block.
     fn write_next_block(&mut self, out: &mut Vec<Output>) {
         let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
@@ -199,7 +199,7 @@ impl<S: Service> Node<S> {
         if !self.journal.can_write_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
-        // Until `above` is applied, a new snapshot would not cover that index.
+        // A snapshot that began before index `above` is applied would not cover that index.
         if above <= self.applied {
             self.replica.request_snapshot(above);
         }

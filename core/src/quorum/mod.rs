@@ -2,9 +2,9 @@
 //! quorum, Q1).
 //!
 //! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two Q2s need
-//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if it meets the requirement. This is proved by
-//! arithmetic where possible (two counts or weights that together exceed the total; a row and a column of a grid always
-//! cross), otherwise by testing every pair.
+//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if it meets the requirement. Where possible, this
+//! is proved by arithmetic: the two counts or weights together exceed the total. Otherwise every pair of a Q1 and a Q2
+//! is tested. A grid always passes, because each row crosses each column.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module counts members to decide whether they form a quorum.
@@ -38,14 +38,14 @@ enum QuorumRule {
     Count(u8),
     /// Sets with a total weight of at least `threshold`. `weights` are in ascending order of member ids.
     Weight { weights: Vec<u16>, threshold: u32 },
-    /// Sets that contain one of these sets.
+    /// Any set of members that includes one of the listed sets.
     AnyOf(Vec<NodeSet>),
 }
 
 /// The reason why a quorum system cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum QuorumError {
-    /// The text names no known quorum system.
+    /// The text is not the name of a known quorum system.
     Unknown(String),
     /// The text names a known quorum system, but its parameters cannot be parsed.
     Malformed {
@@ -228,7 +228,7 @@ impl QuorumRule {
     }
 }
 
-/// Total weight of those `nodes` that are members.
+/// The total weight of `nodes`. Nodes that are not members weigh nothing.
 fn weight_of(weights: &[u16], members: NodeSet, nodes: NodeSet) -> u32 {
     let present = members.iter().zip(weights).filter(|(node, _)| nodes.contains(*node));
     present.map(|(_, weight)| u32::from(*weight)).sum()

@@ -33,7 +33,7 @@ pub enum QuorumSpec {
     AllIn,
     /// Any one member for phase 2, all for phase 1.
     OneIn,
-    /// K members for phase 2, n + 1 - K for phase 1.
+    /// Of n members, any K for phase 2, and any n + 1 - K for phase 1.
     Fixed(i64),
     /// Members whose total weight reaches a threshold. A member of weight 0 stores the log but has no vote.
     Weighted {
@@ -61,8 +61,8 @@ pub enum QuorumSpec {
 }
 
 impl QuorumSpec {
-    /// Whether the specification gives each member a weight or a position, so that it does not fit a different
-    /// membership.
+    /// Whether the specification gives each member a weight or a position. Such a specification does not fit a
+    /// different membership.
     pub fn describes_members(&self) -> bool {
         matches!(self, QuorumSpec::Weighted { .. } | QuorumSpec::Grid { .. } | QuorumSpec::Explicit { .. })
     }
@@ -119,13 +119,13 @@ impl FromStr for QuorumSpec {
 
     fn from_str(text: &str) -> Result<Self, QuorumError> {
         let text = text.trim();
-        let (kind, rest) = text.split_once(':').unwrap_or((text, ""));
+        let (kind, parameters) = text.split_once(':').unwrap_or((text, ""));
         let malformed = |form| QuorumError::Malformed { text: text.to_string(), form };
         match kind {
-            "fixed" => rest.trim().parse().map(QuorumSpec::Fixed).map_err(|_| malformed("fixed:K")),
-            "weighted" => parse_weighted(rest).ok_or_else(|| malformed("weighted:3,1,1,1/q2=4/q1=3")),
-            "grid" => parse_grid(rest).ok_or_else(|| malformed("grid:2x3 or grid:2x3/transposed")),
-            "explicit" => parse_explicit(rest).ok_or_else(|| malformed("explicit:q2=0+1,1+2/q1=1,0+2")),
+            "fixed" => parameters.trim().parse().map(QuorumSpec::Fixed).map_err(|_| malformed("fixed:K")),
+            "weighted" => parse_weighted(parameters).ok_or_else(|| malformed("weighted:3,1,1,1/q2=4/q1=3")),
+            "grid" => parse_grid(parameters).ok_or_else(|| malformed("grid:2x3 or grid:2x3/transposed")),
+            "explicit" => parse_explicit(parameters).ok_or_else(|| malformed("explicit:q2=0+1,1+2/q1=1,0+2")),
             _ => match text {
                 "majority" | "strict majority" => Ok(QuorumSpec::Majority),
                 "non-strict-majority" | "non-strict majority" => Ok(QuorumSpec::NonStrictMajority),

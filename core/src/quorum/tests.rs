@@ -1,4 +1,4 @@
-//! Tests of the quorum systems: every set of up to seven members is checked.
+//! Tests of the quorum systems: in clusters of up to seven members, every set of members is checked.
 
 use super::*;
 use alloc::{
@@ -12,7 +12,7 @@ fn members(n: u8) -> NodeSet {
 }
 
 /// Checks by brute force over all sets that each phase has quorums and that every Q1 intersects every Q2.
-fn check(spec: &QuorumSpec, n: u8) {
+fn check_quorums(spec: &QuorumSpec, n: u8) {
     let system = QuorumSystem::new(spec, members(n)).unwrap();
     let phase1: Vec<_> = members(n).subsets().filter(|set| system.has_phase1_quorum(*set)).collect();
     let phase2: Vec<_> = members(n).subsets().filter(|set| system.has_phase2_quorum(*set)).collect();
@@ -41,13 +41,14 @@ fn phase1_and_phase2_quorums_intersect_up_to_seven_members() {
             specs.extend([grid(false), grid(true)]);
         }
         for spec in specs {
-            check(&spec, n);
+            check_quorums(&spec, n);
         }
     }
 }
 
 #[test]
 fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
+    // How many systems were valid, and how many had disjoint quorums.
     let mut verdicts = [0; 2];
     let mut check_verdict = |spec: QuorumSpec, n: u8, q2: &dyn Fn(NodeSet) -> bool, q1: &dyn Fn(NodeSet) -> bool| {
         let disjoint = members(n).subsets().any(|set| q2(set) && q1(members(n).difference(set)));
@@ -82,11 +83,11 @@ fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
 
 #[test]
 fn each_invalid_quorum_system_has_its_own_error() {
-    let error = |text: &str, n| {
+    let error_of = |text: &str, n| {
         QuorumSystem::new(&text.parse().unwrap(), members(n)).map(|_| String::new()).unwrap_err().to_string()
     };
     for k in [-1, 0, 6, i64::MIN, i64::MAX] {
-        let error = error(&format!("fixed:{k}"), 5);
+        let error = error_of(&format!("fixed:{k}"), 5);
         assert!(error.contains("K must be from 1 to 5"), "{error}");
     }
     for (text, expected) in [
@@ -102,7 +103,7 @@ fn each_invalid_quorum_system_has_its_own_error() {
         ("explicit:q2=0+4/q1=0", "contains n4, which is not a member"),
         ("explicit:q2=0+1,2+3/q1=0+2,2", "the phase 2 quorum {n0 n1} and the phase 1 quorum {n2}"),
     ] {
-        let error = error(text, 4);
+        let error = error_of(text, 4);
         assert!(error.contains(expected) && error.contains(text), "{error}");
     }
     assert_eq!(QuorumSystem::new(&QuorumSpec::Majority, NodeSet::EMPTY), Err(QuorumError::Members(0)));
@@ -136,13 +137,13 @@ fn members_fill_weights_and_grids_by_ascending_id() {
 #[test]
 fn f22_no_quorum_is_empty_or_larger_than_the_cluster() {
     for n in 1..=MEMBERS_MAX as u8 {
-        let new = |k: i64| QuorumSystem::new(&QuorumSpec::Fixed(k), members(n));
+        let fixed_system = |k: i64| QuorumSystem::new(&QuorumSpec::Fixed(k), members(n));
         for k in [i64::MIN, -1, 0, i64::from(n) + 1, i64::MAX] {
             let error = QuorumError::Size { spec: QuorumSpec::Fixed(k), members: n.into() };
-            assert_eq!(new(k), Err(error), "fixed:{k} of {n}");
+            assert_eq!(fixed_system(k), Err(error), "fixed:{k} of {n}");
         }
         for k in 1..=i64::from(n) {
-            assert!(new(k).is_ok(), "fixed:{k} of {n}");
+            assert!(fixed_system(k).is_ok(), "fixed:{k} of {n}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Adaptive thrifty mode: measures whether it is faster to send a batch to a quorum only, instead of to every member.
+//! Measures which of two modes is faster: sending a batch to a quorum only (*thrifty mode*), or to every member.
 //!
 //! Sending to all keeps one slow acceptor from delaying a batch. The price is one message and one sync for each
 //! member that was not needed. If members run on separate machines, that extra work delays no other member. If they
@@ -24,10 +24,10 @@ const BLOCK_BATCHES: u64 = 32;
 const PERIOD_BATCHES: u64 = 16 * BLOCK_BATCHES;
 /// Number of samples of each mode needed for a comparison, so that a few outliers do not decide it.
 const SAMPLES_MIN: u64 = 128;
-/// The other mode must be faster by at least `1 / MARGIN_DIVISOR` of the current mode's mean time.
+/// For a switch, the other mode must be faster by more than `1 / MARGIN_DIVISOR` of the current mode's mean time.
 const MARGIN_DIVISOR: u64 = 16;
-/// A measurement is capped at this many times the baseline, because a pause of the whole machine says nothing about
-/// either mode.
+/// A measurement is capped at this many times [`AdaptiveThrifty::baseline`], because a pause of the whole machine says
+/// nothing about either mode.
 const OUTLIER_FACTOR: u64 = 4;
 
 /// The measurements of one leader in its view.
@@ -37,11 +37,11 @@ pub(super) struct AdaptiveThrifty {
     is_enabled: bool,
     quorum_only: Samples,
     broadcast: Samples,
-    /// The shorter of the two means when they were last compared.
+    /// The mean time of a batch in the faster mode, as of the last comparison.
     baseline: Option<Span>,
 }
 
-/// Count and total time of the measured batches of one mode, in nanoseconds.
+/// The number of measured batches of one mode, and their total time.
 #[derive(Clone, Copy, Debug, Default)]
 struct Samples {
     count: u64,
@@ -104,41 +104,41 @@ impl AdaptiveThrifty {
 mod tests {
     use super::*;
 
-    /// Simulates `periods` periods. A batch takes 500 us if it is sent to all members, and `quorum_only` us if it
-    /// is sent to a quorum only.
-    fn simulate(mode: &mut AdaptiveThrifty, periods: u64, quorum_only: u64) {
+    /// Simulates `periods` periods. A batch takes 500 us if it is sent to all members, and `thrifty_micros` us if
+    /// it is sent to a quorum only.
+    fn simulate(tuner: &mut AdaptiveThrifty, periods: u64, thrifty_micros: u64) {
         for index in (1..=periods * PERIOD_BATCHES).map(Index) {
-            let thrifty = mode.applies(index);
+            let thrifty = tuner.applies(index);
             // An occasional pause of the whole machine, regardless of the mode.
             let pause = if index.0 % 97 == 0 { 10_000 } else { 0 };
-            mode.record(index, thrifty, Span::micros(pause + if thrifty { quorum_only } else { 500 }));
+            tuner.record(index, thrifty, Span::micros(pause + if thrifty { thrifty_micros } else { 500 }));
         }
     }
 
     #[test]
     fn faster_mode_is_used_except_in_trials() {
-        let mut mode = AdaptiveThrifty::default();
+        let mut tuner = AdaptiveThrifty::default();
         let thrifty_count =
-            |mode: &AdaptiveThrifty| (0..PERIOD_BATCHES).filter(|index| mode.applies(Index(*index))).count() as u64;
-        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
-        simulate(&mut mode, 20, 480);
-        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES, "the difference is too small");
-        simulate(&mut mode, 40, 400);
-        assert_eq!(thrifty_count(&mode), PERIOD_BATCHES - BLOCK_BATCHES);
-        simulate(&mut mode, 40, 490);
+            |tuner: &AdaptiveThrifty| (0..PERIOD_BATCHES).filter(|index| tuner.applies(Index(*index))).count() as u64;
+        assert_eq!(thrifty_count(&tuner), BLOCK_BATCHES);
+        simulate(&mut tuner, 20, 480);
+        assert_eq!(thrifty_count(&tuner), BLOCK_BATCHES, "the difference is too small");
+        simulate(&mut tuner, 40, 400);
+        assert_eq!(thrifty_count(&tuner), PERIOD_BATCHES - BLOCK_BATCHES);
+        simulate(&mut tuner, 40, 490);
         assert_eq!(
-            thrifty_count(&mode),
+            thrifty_count(&tuner),
             PERIOD_BATCHES - BLOCK_BATCHES,
             "the difference is also too small to switch back"
         );
-        simulate(&mut mode, 40, 600);
-        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
-        simulate(&mut mode, 40, 400);
-        mode.record_late_batch();
-        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES);
-        simulate(&mut mode, 7, 400);
-        assert_eq!(thrifty_count(&mode), BLOCK_BATCHES, "enabling thrifty mode again takes as long as the first time");
-        simulate(&mut mode, 2, 400);
-        assert_eq!(thrifty_count(&mode), PERIOD_BATCHES - BLOCK_BATCHES);
+        simulate(&mut tuner, 40, 600);
+        assert_eq!(thrifty_count(&tuner), BLOCK_BATCHES);
+        simulate(&mut tuner, 40, 400);
+        tuner.record_late_batch();
+        assert_eq!(thrifty_count(&tuner), BLOCK_BATCHES);
+        simulate(&mut tuner, 7, 400);
+        assert_eq!(thrifty_count(&tuner), BLOCK_BATCHES, "enabling thrifty mode again takes as long as the first time");
+        simulate(&mut tuner, 2, 400);
+        assert_eq!(thrifty_count(&tuner), PERIOD_BATCHES - BLOCK_BATCHES);
     }
 }

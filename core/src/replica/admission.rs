@@ -4,12 +4,12 @@
 //! - *Flow control.* A [send window](crate::send_window) limits the bytes in flight. Under overload commands wait here,
 //!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
 //! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
-//!   [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused too, so
-//!   that its client gets the refusal in time, and no capacity goes to clients that have timed out.
-//! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the window. Their
-//!   bytes in flight have a separate limit, proportional to the window. Each connection has a quota of queued urgent
-//!   bytes; further commands are ordinary. A few small commands bypass the queue too, so that a flood of large values
-//!   does not keep a client from taking a lock.
+//!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused
+//!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
+//! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the send window.
+//!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
+//!   queued urgent bytes; beyond it, its commands are ordinary. A few small commands are treated as urgent too, so
+//!   that a flood of large values does not keep a client from taking a lock.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
@@ -39,7 +39,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
 const WINDOW_MAX: u64 = 8 << 20;
-/// Upper bound on the send window's target delay, which is otherwise a quarter of the election timeout. It is bounded
+/// The send window's target delay is a quarter of the election timeout, but at most this long. There is a bound
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_DELAY_MAX: Span = Span::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts.
@@ -49,6 +49,7 @@ const URGENT_QUOTA_BYTES: usize = 16 << 10;
 /// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
 /// [`BYPASS_MAX`] urgent commands are waiting.
 const BYPASS_RATIO: usize = 16;
+/// No command bypasses the queue while this many urgent commands are waiting.
 const BYPASS_MAX: usize = 16;
 
 /// The recipient of a command's result.
@@ -68,7 +69,7 @@ pub enum Waiter {
         nonce: (Incarnation, u64),
         /// Position of the command in that message.
         position: u32,
-        /// Set if the command is a write.
+        /// The session and sequence number, if the command is a write.
         write: Option<RequestKey>,
     },
 }
@@ -156,7 +157,7 @@ impl Queued {
 pub(super) struct BatchCapacity {
     commands: usize,
     bytes: usize,
-    /// The origin of the batch's commands, set by the first command: see [`origin_of`].
+    /// The [`origin_of`] that all commands of the batch share. The outer `None` means that the batch is still empty.
     pub(super) origin: Option<Option<NodeId>>,
 }
 
@@ -165,7 +166,7 @@ impl BatchCapacity {
         Self { commands, bytes, origin: None }
     }
 
-    /// Reserves room for a request. The first one always fits.
+    /// Reserves room for a request, and returns whether it fits. The first request of a batch always fits.
     #[inline]
     fn reserve(&mut self, options: &Options, request: &Request) -> bool {
         let (origin, size) = (origin_of(options, request.waiter), request.size());
@@ -223,19 +224,21 @@ pub(super) struct Backlog {
     ordinary: VecDeque<Queued>,
     /// Bytes of the commands in both queues.
     bytes: usize,
+    /// The queue number of the command that was admitted last.
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
-    /// The pending session requests of this node's clients. A client abandons a request that is not pending: each retry
-    /// of a registration would open another session, and a slow keep-alive would never be answered.
+    /// The pending session requests of this node's clients. A client abandons a request that is not pending. So without
+    /// this set, each retry of a registration would open another session, and a slow keep-alive would never be
+    /// answered.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
-    /// Until this time the queue counts as congested even if it has drained, because refused commands are retried
-    /// together.
+    /// Until this time admission by delay applies even if the queue is no longer congested, because refused commands
+    /// are retried together.
     overloaded_until: Time,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// For each group of urgent commands in flight: the `number` passed to `take_urgent`, and the group's size in
+    /// For each group of urgent commands in flight: its send number (see [`Backlog::take_urgent`]), and its size in
     /// bytes. The send window does not count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
     urgent_bytes_in_flight: u64,
@@ -297,8 +300,8 @@ impl Backlog {
         self.has(request) || self.session_requests.contains(&(connection, request))
     }
 
-    /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of that attempt, or
-    /// `None` if it is no longer queued.
+    /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
+    /// attempt, or `None` if that attempt is no longer queued.
     pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
@@ -309,7 +312,8 @@ impl Backlog {
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
     }
 
-    /// Queues a request, or refuses it. `other_commands` also count against `queue_max`.
+    /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
+    /// against [`Options::queue_max`].
     #[inline]
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
         let (size, connection) = (request.size(), request.waiter.connection());
@@ -345,8 +349,8 @@ impl Backlog {
         queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
     }
 
-    /// Whether a command of `size` bytes may bypass the queue. It must be so small that it barely delays the queued
-    /// commands.
+    /// Whether a command of `size` bytes may bypass the ordinary queue, as if it were urgent. The command must be so
+    /// small that it barely delays the queued commands.
     #[inline]
     fn may_bypass(&self, now: Time, size: usize) -> bool {
         self.is_congested(now)
@@ -416,8 +420,9 @@ impl Backlog {
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
     }
 
-    /// Passes urgent commands to `take`, as far as `room` and their share of the send window permit. They are recorded
-    /// as in flight under `number`.
+    /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. They are
+    /// recorded as in flight under `number`, the *send number*. That is not a queue number, but the index of their
+    /// batch at a leader, and the number of their `Forward` message at a follower.
     pub(super) fn take_urgent(
         &mut self,
         options: &Options,
@@ -439,7 +444,7 @@ impl Backlog {
     }
 
     /// Passes ordinary commands to `take`, as far as `room` and the send window permit. They are recorded as in flight
-    /// under `number`. Returns their total size in bytes.
+    /// under the send number `number`. Returns their total size in bytes.
     pub(super) fn take_ordinary(
         &mut self,
         turn: &mut Turn,
@@ -468,14 +473,14 @@ impl Backlog {
         bytes as u64
     }
 
-    /// Records that the commands sent under numbers up to `number` are no longer in flight.
+    /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
         self.window.acknowledge(now, number);
         self.acknowledge_urgent(number);
     }
 
-    /// Records that the urgent commands sent under numbers up to `number` are no longer in flight.
+    /// Records that the urgent commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge_urgent(&mut self, number: u64) {
         while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
@@ -549,7 +554,7 @@ impl Backlog {
         [self.urgent, self.ordinary] = queues;
     }
 
-    /// Subtracts a command that has left its queue from the counts.
+    /// Updates the byte counts for a command that has left its queue.
     fn release(&mut self, Queued { request, quota_owner, .. }: &Queued) {
         self.bytes -= request.size();
         if let Some(connection) = *quota_owner

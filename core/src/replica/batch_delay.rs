@@ -1,9 +1,9 @@
 //! Adaptive batching delay: how long a leader holds a batch open for more requests.
 //!
 //! Clients that were answered together send their next requests together, but they arrive one by one. A batch closed at
-//! the first arrival takes one request and makes the others wait until it is durable. Then every other batch, with all
-//! its messages and a sync on every disk, would carry a handful of requests. So a leader waits a moment for the missing
-//! requests.
+//! the first arrival takes one request, and the other requests wait until that batch is durable. So without a delay,
+//! every second batch would carry only a handful of requests, at the full cost of its messages and a sync on every
+//! disk. A leader therefore waits a moment for the missing requests.
 //!
 //! - A client is *missing* if its request was recently in progress and no new one has arrived. If none is missing, the
 //!   batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
@@ -18,7 +18,7 @@ use crate::time::{Span, Time};
 
 /// The longest delay of a batch.
 const DELAY_MAX: Span = Span::millis(1);
-/// An active client sends its next request within this time.
+/// An active client sends its next request within this time after its last one was executed.
 const THINK_TIME_MAX: Span = Span::millis(10);
 /// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
 const BATCHES_PER_PERIOD: usize = 16;
@@ -28,7 +28,7 @@ const AVERAGE_WEIGHT: u64 = 7;
 /// Recent concurrency, and recent time from proposal to execution.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BatchDelay {
-    /// Maximum number of requests in progress at once, in the last period and in this one.
+    /// Maximum number of requests in progress at once, in the previous period and in the current one.
     peaks: [usize; 2],
     /// Batches proposed in this period.
     batches: usize,

@@ -1,16 +1,16 @@
 //! An operator's request to change the configuration, and the leader's checks of it.
 //!
-//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on that: a change
-//! that is committed anyway takes effect by the rules of [`super::epochs`], or has no effect.
+//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on these checks: a
+//! change that is committed anyway takes effect by the rules of [`super::epochs`], or has no effect.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
-//! A follower that [forwards](super::forwarding) a client's writes also forwards its changes. The leader checks them
-//! like the changes that its own clients request.
+//! A follower that [forwards](super::forwarding) a client's writes also forwards that client's changes. The leader
+//! checks them like the changes that its own clients request.
 //! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
 //!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
 //!   it reports that the outcome is unknown. It never sends the message again.
-//! - *Delay.* A change carries its epoch, so a delayed change has no effect once another change has been made.
+//! - *Delay.* A change names the epoch that it begins, so a delayed change has no effect once another has been made.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
@@ -42,7 +42,8 @@ pub(super) struct SentChange {
 
 impl Replica {
     /// An operator asks for a change. If it is accepted, the leader proposes it next. The operator has to read the
-    /// configuration to see whether it took effect. With `force`, the new quorums may depend on a new disk.
+    /// configuration to see whether it took effect. With `force`, the change is accepted even if the failure of one new
+    /// disk would then stop the cluster.
     pub fn change_requested(
         &mut self,
         turn: &mut Turn,
@@ -71,7 +72,7 @@ impl Replica {
     pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest = match &mut self.role {
-            // Changes share a lane with urgent commands, so the message numbers of both arrive in order.
+            // Changes and urgent commands share a lane, so their message numbers arrive as one ascending sequence.
             Role::Leader(leader) if leader.view == view => {
                 leader.last_forward_nonces.entry((from, true)).or_insert((Incarnation(0), 0))
             }
@@ -155,7 +156,8 @@ impl Replica {
         }
     }
 
-    /// Checks that the new voters can elect this leader again and commit, even if one new disk fails.
+    /// Checks that the voters after the change can elect this leader again and commit. Without `force`, they must be
+    /// able to do so even if one new disk fails.
     fn check_voters(
         &self,
         now: Time,
@@ -199,8 +201,8 @@ impl Replica {
         }
     }
 
-    /// Whether a learner is waiting to become a voter, and has all entries that were committed one or two election
-    /// timeouts ago.
+    /// Whether a learner is waiting to become a voter, and has at least the entries that were committed at the
+    /// leader's older sample of the commit index, one to two election timeouts ago.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let recent = now - self.options.election_timeout;
         self.links.status(id).is_some_and(|(status, at)| {

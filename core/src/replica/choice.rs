@@ -6,13 +6,14 @@
 //! 2. An `unknown(w, digest)` (a record of which only the header survived) counts as `accepted(w, batch)` if any answer
 //!    holds a batch with that digest.
 //! 3. Let u be the highest view in which any answer accepted something at k. Let M be the members that might hide an
-//!    acceptance above u. These are the members that have not answered, those that cannot identify every lost record,
-//!    those with an `unknown` above u, and those that have compacted k away, because they no longer report what they
-//!    accepted there. If M contains a phase 2 quorum, something above u may be chosen without any answer showing it:
-//!    wait. Otherwise nothing above u is chosen or ever will be, because every other member has promised. Propose u's
-//!    batch: any batch chosen in u or below equals it, by induction over the views between. Propose a no-op only if no
-//!    view accepted anything and no member has compacted k away. If a member has compacted k, then k is committed. If
-//!    the others then report no acceptance, or M contains a phase 2 quorum, only a snapshot has the result.
+//!    acceptance in a view above u: those that have not answered, those that cannot identify every lost record, those
+//!    with an `unknown` above u, and those that have compacted k away and so no longer report what they accepted there.
+//!    - If M contains a phase 2 quorum, a batch may be chosen in a view above u without any answer showing it: wait.
+//!    - Otherwise no batch is or ever will be chosen in a view between u and the candidate's, because every member
+//!      outside M has promised. Propose u's batch: any batch chosen in u or below equals it, by induction over the
+//!      views between. Propose a no-op only if no answer has an acceptance and no member has compacted k away.
+//!    - If a member has compacted k away, then k is committed. If the others then report no acceptance, or M contains a
+//!      phase 2 quorum, only a snapshot has the result.
 //!
 //! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
 //! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -24,10 +25,10 @@
 //!
 //! This proof does not require phase 1 quorums to intersect each other. It does need k to be known as chosen *before*
 //! the candidacy: otherwise A might have accepted above the candidate's view *after* some of its members had promised.
-//! The case matters because members that have compacted k away no longer vote for it.
+//! Deciding k in this way matters because members that have compacted k away no longer vote for it.
 //!
-//! Answers may be of different ages. A promise is binding as soon as it is given, so an answer stays complete for
-//! all lower views, and a later answer that reports an index as committed only confirms the decision.
+//! Answers may be of different ages. A promise is binding as soon as it is given, so no acceptance in a lower view
+//! follows an answer. A later answer that reports an index as committed only confirms the decision.
 //!
 //! # Omitted batches
 //! A promise may carry only a batch's digest. The rule needs only views and digests, so the decision is the same. The
@@ -35,10 +36,10 @@
 //!
 //! # Disks that ignore syncs
 //! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
-//! survives that if every phase 1 quorum and every phase 2 quorum also share a member with an honest disk. But the
-//! proof needs what that member has accepted, and it may have compacted k away. Members therefore report the digests of
-//! the last batches that they have compacted since their start. If such a digest is known, only a batch with that
-//! digest is the decision.
+//! survives that if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
+//! proof needs to know what that member has accepted at k, and the member may have compacted k away. Members therefore
+//! report the digests of the last batches that they have compacted since their start. If such a digest is known, only a
+//! batch with that digest is the decision.
 
 use crate::{
     batch::Batch,
@@ -55,11 +56,11 @@ pub struct Answer {
     pub covered: Index,
     /// One past the last index at which the member holds anything.
     pub end: Index,
-    /// The member has compacted everything up to here.
+    /// The member has compacted everything up to and including this index.
     pub compacted_below: Index,
     /// The member knows everything up to here to be committed.
     pub commit_index: Index,
-    /// The member cannot identify every record it lost.
+    /// Whether the member's log is incomplete: it cannot identify every record that it lost.
     pub loss: bool,
     pub entries: BTreeMap<Index, PromiseEntry>,
     /// Whether all chunks have arrived.

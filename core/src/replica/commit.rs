@@ -3,19 +3,19 @@
 //! A replica marks index k committed if and only if
 //! - it receives `Chosen{v, k}`, and its own accepted view at k is >= v: from v on, only the chosen batch is proposed
 //!   at k. With an older acceptance, or none, it only knows that k is chosen, and fetches the batch (H2); or
-//! - k <= the commit index in a message of view v, and its own accepted view at k *equals* v: in one view an index has
-//!   one batch. Otherwise it fetches k; or
+//! - it receives a commit index >= k in a message of view v, and its own accepted view at k *equals* v: in one view an
+//!   index has one batch. Otherwise it fetches k; or
 //! - with *implicit commit*, it receives an `Accept` of index j in view v, k <= j - W (the window size), and its own
-//!   accepted view at k equals v. Such an `Accept` carries no commit index. Its leader proposed j only after everything
-//!   up to j - W was committed, including the recovered range (H9); or
+//!   accepted view at k equals v. Such an `Accept` carries no commit index. The leader of v proposed j only after
+//!   everything up to j - W was committed, including the recovered range (H9); or
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
 //! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
 //! the recovered range is committed. If a leader receives a committed batch that differs from its own proposal, or at
 //! an index where it has proposed nothing, a later view has overtaken it, and it stops leading before it stores the
-//! batch (H1). If the batch equals its own proposal, its commit index stays correct no matter which view chose it:
-//! every replica that accepted in this leader's view at that index accepted that batch. Index exclusivity needs more:
-//! see [`super::proposing`].
+//! batch (H1). If the batch equals the leader's proposal, the leader's commit index stays correct no matter which view
+//! chose the batch: every replica that accepted in this leader's view at that index accepted that batch. With index
+//! exclusivity, the leader stops in more cases: see [`super::proposing`].
 
 use super::{Replica, Role, log::Log, turn::Turn};
 use crate::{
@@ -49,23 +49,25 @@ pub(super) struct CommitTracker {
     /// The highest commit index seen in messages of one view, and that view.
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
+    /// The number of the last `Fetch` sent.
     counter: u64,
-    /// Ring distance of the last member that returned no entries. Reset to zero when a fetch advances the commit index.
-    /// See [`Replica::next_in_ring`].
+    /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
+    /// index. See [`Replica::next_in_ring`].
     ring_position: u8,
     /// Members that are not asked first: they did not answer, or were slow to report that they have nothing.
     silent: NodeSet,
     /// When the first member was added to `silent`.
     silent_since: Time,
-    /// The fetch timeout; it applies if it is longer than the retry interval. It is twice the time that the last answer
-    /// took, and doubles whenever an answer comes too late. Answers may be large and links slow. With a shorter
-    /// timeout, a replica would always ask elsewhere first, discard the late answer, and so load the links with the
-    /// same data for ever.
+    /// A fetch times out after this time or after the retry interval, whichever is longer. This is twice the time that
+    /// the last answer took, and doubles whenever an answer comes too late. Answers may be large and links slow. With a
+    /// shorter timeout, a replica would always ask another member before the answer arrives, discard the late answer,
+    /// and so load the links with the same data for ever.
     fetch_timeout: Span,
 }
 
 #[derive(Clone, Debug)]
 struct Fetch {
+    /// The number of this request.
     counter: u64,
     peer: NodeId,
     at: Time,
@@ -158,8 +160,8 @@ impl Replica {
         let Some((batch, was_certain)) = self.log.commit(index) else { return };
         turn.note(Note::Committed { index, digest: batch.digest(), how });
         if !was_certain {
-            // The lost record may have been this entry's, so the entry is journalled again. A recorded commit index
-            // covers only records written after the loss.
+            // The log is incomplete, and a lost record may have belonged to this index. So the entry is journalled
+            // again: a recorded commit index covers only records written after the loss.
             turn.journal.append(Record::Committed { index, batch: batch.clone() });
         }
     }
@@ -221,8 +223,8 @@ impl Replica {
         }
     }
 
-    /// Advances the commit index from an `Accept` or `Delegate`. The message carries a commit index, and its own index
-    /// implies that everything at least one window below it is committed.
+    /// Advances the commit index from an `Accept` or `Delegate`. The message carries `commit_index`. With implicit
+    /// commit, it also implies that everything at least one window below `index` is committed.
     pub(super) fn learn_from_accept(&mut self, turn: &mut Turn, view: View, index: Index, commit_index: Index) {
         let implied = Index(index.0.saturating_sub(self.configuration.window()));
         if self.configuration.implicit_commit() && implied > commit_index {
@@ -293,10 +295,10 @@ impl Replica {
         if to < from {
             return;
         }
-        // The range ends before the first large batch that is already committed here, so that it is not sent again.
+        // The range ends before the first large batch that is already committed here, to avoid fetching it again.
         let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
         let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
-        // A learner does not use the ring, because the leader needs its requests to see whether it is up to date.
+        // A learner does not use the ring, because the leader judges by its requests whether it is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
@@ -310,8 +312,8 @@ impl Replica {
     }
 
     /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.
-    /// Members that did not answer, or were slow to report that they have nothing, are skipped for a while, or until a
-    /// whole round has found nothing; the next round includes them.
+    /// Members that did not answer, or were slow to report that they have nothing, are skipped for a while. If a whole
+    /// walk around the ring finds nothing, the next walk includes them again.
     ///
     /// In thrifty mode all members that the leader leaves out lack the same batches. If they all fetched from the
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
@@ -462,9 +464,9 @@ impl Replica {
     // ---- Incomplete logs.
 
     /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
-    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed by that
-    /// leader, or by an earlier leader whose commit index at the time lies within that leader's recovered range. So
-    /// every lost record is at most one window above `commit_index`.
+    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed by the
+    /// answering leader, or by an earlier leader whose commit index at the time lies within the answering leader's
+    /// recovered range. So every lost record is at most one window above `commit_index`.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete_log {
@@ -484,8 +486,8 @@ impl Replica {
         }
     }
 
-    /// The index up to which everything must be committed here to complete the repair of the log. An unreadable record
-    /// counts as well: if its batch was never chosen, only a new batch at its index replaces it.
+    /// The index up to which everything must be committed here to complete the repair of the log. The index of an
+    /// unreadable record counts too: if its batch was never chosen, only a new batch at its index replaces it.
     pub(super) fn incomplete_until(&self) -> Option<Index> {
         self.incomplete_log.as_ref().and_then(|incomplete| incomplete.repair_target).max(self.log.last_unknown())
     }

@@ -3,9 +3,9 @@
 //!
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
 //! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does not
-//! repeat a request whose answer is large. It sends a `Probe` instead. The `ProbeAck` travels in the bulk lane, behind
-//! every batch and every answer that the peer has sent before. An answer counts as lost only if it has not arrived
-//! before the `ProbeAck`.
+//! repeat a request whose answer is large. It sends a `Probe` instead. The `ProbeAck` travels in the link's lane for
+//! bulk data, behind every batch and every answer that the peer has sent before. An answer counts as lost only if it
+//! has not arrived before the `ProbeAck`.
 //!
 //! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
 //! same probe shows which batches are lost and must be fetched.
@@ -14,7 +14,7 @@
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
 //! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
 //! or follows, so it counts as contact only for [`BULK_GRACE_TIMEOUTS`] election timeouts after the last
-//! message that proved it.
+//! message that did prove the sender's role.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -80,7 +80,8 @@ impl Replica {
             .filter(|transfer| now.since(transfer.last_activity_at) < self.options.election_timeout)
     }
 
-    /// Whether this replica lacks chosen batches, and bulk data was still moving shortly before the leader fell silent.
+    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. When
+    /// an election is due, that means shortly before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
         let recent = self.options.election_timeout.times(3);
         self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
@@ -96,8 +97,8 @@ impl Replica {
         may_be
     }
 
-    /// The highest chosen index that may be fetched, because its batch is no longer in flight from the leader. If no
-    /// batch up to that index is missing, sends a probe to raise this limit.
+    /// The highest index, at most `chosen`, that may be fetched, because no batch up to it is still in flight from the
+    /// leader. If no batch up to that index is missing here, sends a probe, whose answer raises the limit.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.followed_leader.filter(|_| self.links.votes());
         let Some((leader, transfer)) =

@@ -1,10 +1,10 @@
 //! Delegation of phase 2: another replica runs it for the leader (`Delegate`). This module also chooses which peers are
-//! asked first.
+//! asked first to accept a batch.
 //!
 //! The leader proposes one batch for each (view, index). Running phase 2 means sending the batch to the acceptors and
 //! counting their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
 //! follower that forwarded the requests. With a delegate, the batch leaves the leader only once, so the leader's
-//! outgoing traffic does not grow with the cluster.
+//! outgoing traffic does not grow with the cluster. The replica that runs phase 2 is the *coordinator*.
 //!
 //! # Why it is safe
 //! A delegate decides nothing. It repeats the leader's proposal, including the leader's commit index, and counts
@@ -42,7 +42,7 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A member that has missed this many heartbeats in a row is not asked first.
+/// A member that has not been heard for this many heartbeat intervals is not asked first.
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
@@ -71,7 +71,9 @@ struct Delegation {
     accepted: NodeSet,
     /// The members asked first; `None` if all were asked.
     targets: Option<NodeSet>,
+    /// When the proposal was last sent.
     sent: Time,
+    /// Number of retransmissions so far.
     resent: u32,
     copies: ResentCopies,
 }
@@ -121,8 +123,8 @@ impl Replica {
         trusted.take_while(move |(lag, _)| *lag <= longest).map(|(_, node)| node)
     }
 
-    /// Healthy members with their lag, the fastest first. Ties are ordered by id, starting after this node's id, so
-    /// that different nodes prefer different members.
+    /// Healthy members with their [lag](PeerLatency::lag), the fastest first. Ties are ordered by id, starting after
+    /// this node's id, so that different nodes prefer different members.
     pub(super) fn peers_by_latency(&self, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, self.me); MEMBERS_MAX];
         let mut count = 0;
@@ -188,8 +190,8 @@ impl Replica {
 
     // ---- Leader and delegate: the peers to ask.
 
-    /// The members to send an `Accept` to first; `None` means all. Members in `holders` have the batch and accept it
-    /// anyway.
+    /// The members to send an `Accept` to first; `None` means all. Members in `holders` already have the batch, and
+    /// accept it without an `Accept`.
     #[inline]
     pub(super) fn initial_acceptors(&self, now: Time, index: Index, holders: NodeSet) -> Option<NodeSet> {
         let is_thrifty = match (self.options.thrifty, &self.role) {
@@ -205,8 +207,8 @@ impl Replica {
     }
 
     /// Whether followers forward more than this leader can commit. The followers' acceptances then queue behind their
-    /// forwarded commands and seem late. A leader that relied on a delegate or on a few acceptors would fall back to
-    /// others for most batches.
+    /// forwarded commands and seem late. If the leader then relied on a delegate or on a few acceptors, it would have
+    /// to ask other members after all for most batches.
     fn is_overloaded_by_forwards(&self, now: Time) -> bool {
         self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
@@ -247,7 +249,7 @@ impl Replica {
         if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        // The leader sent the proposal again. Some acceptances may have been counted already.
+        // If the leader has sent this proposal before, some acceptances may have been counted already.
         let known = running.get(&index).filter(|known| known.digest == digest);
         let accepted = known.map_or(NodeSet::EMPTY, |known| known.accepted);
         let holders = accepted.with(me).with(from);
@@ -299,7 +301,7 @@ impl Replica {
         }
     }
 
-    /// Sends the batch of a proposal delegated to this replica to a member that lacks the batch.
+    /// Sends the batch to `from`, which has answered `Missing` to a proposal that this replica runs as a delegate.
     pub(super) fn delegated_missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
         let running = self.delegations.running.get_mut(&index).filter(|_| view == self.promised);
         let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };

@@ -8,10 +8,10 @@
 //!
 //! Two hashes do not show which replica is wrong. A majority of the members decides, regardless of the quorum system.
 //! A replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
-//! counts toward that majority only if it agreed at that index or a later one, because it may have been damaged since
-//! an earlier index. A leader that can no longer have a majority on its side stops itself. With two members every
-//! difference stops the leader, because nothing shows which one should continue. The comparison decides nothing else,
-//! so late, lost and repeated reports do no harm; the next one comes with the next heartbeat.
+//! counts toward that majority only if it agreed with the leader at the disputed index or a later one: a member that
+//! agreed only earlier may have been damaged since. A leader that can no longer have a majority on its side stops
+//! itself. With two members every difference stops the leader, because nothing shows which member should continue. The
+//! comparison decides nothing else, so late, lost and repeated reports do no harm; a new report follows each heartbeat.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -23,8 +23,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 /// The state hash is recorded at every index that is a multiple of this.
 pub const CHECKPOINT_EVERY: u64 = 64;
-/// Maximum number of checkpoints kept. A follower that is behind or ahead by more than they cover is not compared until
-/// the gap has closed.
+/// Maximum number of checkpoints kept. A follower that is behind or ahead by more indexes than they span is not
+/// compared until the gap has closed.
 const CHECKPOINTS_MAX: usize = 128;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.

@@ -7,17 +7,18 @@
 //! the log. Quorums of different epochs need not intersect.
 //!
 //! # The rules
-//! 1. *The boundary.* If the change is at index i, then b = i + W - 1. A leader proposes nothing beyond its window, and
-//!    nothing above a boundary that it knows. To propose b + 1, it would have to know that i is committed, and so it
-//!    knows b. Therefore no leader of the old epoch proposes anything above b, however outdated it is.
+//! 1. *The boundary.* If the change is at index i and the window size is W, then b = i + W - 1. A leader proposes
+//!    nothing beyond its window, and nothing above a boundary that it knows. Its window reaches b + 1 only once it
+//!    knows that i is committed, and then it knows b. Therefore no leader of the old epoch, however outdated, proposes
+//!    anything above b.
 //! 2. *Entering* takes three writes, each durable before the next one begins: all entries up to b, or a snapshot of
 //!    them; a record that they are committed; the identity, with the new epoch and a promise of one of its views.
-//!    The replica takes part in the old epoch until the last step begins, and in no epoch during that step. Afterwards
-//!    it rejects the old epoch. So a replica that rejects an epoch can serve all entries of that epoch as committed.
-//! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier one is rejected like any
-//!    message of an old view. A message of a later epoch is not processed. It only proves that everything up to b is
-//!    committed, and the receiver fetches that. The latest `Prepare` is kept until the receiver has entered, because
-//!    the new epoch waits for its promise.
+//!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. Then it
+//!    rejects the old epoch. So a replica that rejects an epoch can serve all entries of that epoch as committed.
+//! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier epoch is rejected like
+//!    any message of an old view. A message of a later epoch is not processed. It only proves that everything up to b
+//!    is committed, and the receiver fetches those entries. The latest `Prepare` is kept until the receiver has
+//!    entered, because the new epoch waits for the receiver's promise.
 //! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. It enters
 //!    with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
@@ -31,30 +32,30 @@
 //!
 //! # Why it is safe
 //! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log up to there. Only
-//!   voters that have entered the epoch vote on them, and these hold everything before it. So a candidate never decides
-//!   an index of an earlier epoch: it starts above its commit index, and a replica that has lost an older entry fetches
-//!   that before it campaigns.
+//!   voters that have entered the epoch vote on those entries, and these voters hold everything before the epoch. So a
+//!   candidate never decides an index of an earlier epoch: it starts above its commit index, and a replica that has
+//!   lost an older entry fetches that entry before it campaigns.
 //! - *A new disk* has forgotten what the lost disk accepted and promised. Both only matter in the old epoch, in which
 //!   the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
-//! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before that write is durable,
-//!   the disk is still in the old epoch, and the replica repeats the steps: nothing was promised in the new epoch. If
-//!   power fails everywhere after the identity is durable, the record of the second step shows that b is committed,
-//!   although no member may vote on b any more.
+//! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before the identity is
+//!   durable, the disk is still in the old epoch, and the replica repeats the writes of rule 2: nothing was promised in
+//!   the new epoch. If power fails everywhere after the identity is durable, the record of the second write shows that
+//!   b is committed, although no member may vote on b any more.
 //! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
 //! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. Its proposals
 //!   are not above b, and those up to b are committed already, so it can only propose the same batches.
 //! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops answering
-//!   reads. With delegates, a read waits for the last proposed index. That is b if the new epoch is active, and there
-//!   rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of the members that answer has
+//!   reads. With delegates, a read waits for the last proposed index. That index is b if the new epoch is active, and
+//!   at b rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of the members that answer has
 //!   accepted b, so the read waits for b as well.
 //!
 //! # Why it is live
 //! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
 //! entered, none rejects the old epoch, and its voters finish it. There is one exception: the members that have entered
-//! all lose the same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of it. Then
-//! nobody can serve that entry as committed, and nobody can commit it again. With `all-in` a single member is enough to
-//! cause this, if it fails before it has told the others that the epoch is over. Nothing false is served, but the
-//! cluster is unavailable.
+//! all lose the same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of that epoch.
+//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums a single member
+//! is enough to cause this, if it fails before it has told the others that the epoch is over. Nothing false is served,
+//! but the cluster is unavailable.
 
 use super::{
     Replica, Role,
@@ -196,7 +197,7 @@ impl Replica {
         let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
         let opening = View::first_of(epoch);
-        // If another member has campaigned in that epoch, this member was not the last leader of the old epoch.
+        // If another member has campaigned in the new epoch, this member was not the last leader of the old epoch.
         let campaigns =
             matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= opening;
         let view = if campaigns { View { round: opening.round + 1, node: self.me } } else { opening };
@@ -259,8 +260,8 @@ impl Replica {
             && (latest().epoch() > self.epoch() || self.epochs.is_entering && latest() > View::ZERO)
     }
 
-    /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is not a
-    /// vote.
+    /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
+    /// disks without a vote may exchange.
     #[inline]
     pub(super) fn may_process(&self, from: NodeId, message: &PeerMessage) -> bool {
         self.links.votes() && self.links.is_verified(from) || message.is_allowed_for_learners()
@@ -304,7 +305,7 @@ impl Replica {
     fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
-            // Only a disk with a vote sends a message with a view of this epoch.
+            // Only a disk with a vote sends a message with a view of this epoch, so the link's record is wrong.
             self.links.unverify(from);
         }
         let commit_index = match message {

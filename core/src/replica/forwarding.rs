@@ -5,8 +5,8 @@
 //! each command got. The follower sends the reply when it has executed the batch at that index itself.
 //!
 //! Commands of local clients ([`ConnectionId::is_local`]) are always forwarded. These clients cannot connect to another
-//! member, and a user of HTTP need not know which member leads. The option decides only whether an arriving command is
-//! refused or forwarded. Everything after that is the same, and equally safe.
+//! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a
+//! command of any other client is refused or forwarded. All forwarded commands are handled alike, and equally safely.
 //!
 //! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
 //! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
@@ -39,7 +39,8 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// A refusal can be merged into an earlier answer. This many of the latest outputs are searched for one.
+/// A refusal can be merged into the preceding answer. At most this many of the latest outputs are searched for that
+/// answer.
 const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
@@ -47,7 +48,7 @@ const MERGE_LOOKBACK_OUTPUTS: usize = 64;
 pub(super) struct Forwards {
     /// Commands that are not sent yet.
     pub(super) backlog: Backlog,
-    /// Number of the last `Forward` message in this incarnation.
+    /// The number of the last `Forward` or `ForwardChange` message in this incarnation.
     counter: u64,
     /// Commands that were sent and have no index yet, keyed by the number of their message.
     sent: BTreeMap<u64, SentForward>,
@@ -91,7 +92,7 @@ struct InFlight<'a> {
     waiter: &'a Waiter,
     /// When the command was sent, or when the leader reported its index.
     since: Time,
-    /// `None` until the leader reports it.
+    /// The index of the command's batch; `None` until the leader reports it.
     index: Option<Index>,
     is_urgent: bool,
 }
@@ -107,7 +108,7 @@ impl Forwards {
         self.counter = self.counter.max(number);
     }
 
-    /// The number of the next message.
+    /// Takes the number for the next message.
     pub(super) fn next_number(&mut self) -> u64 {
         self.counter += 1;
         self.counter
@@ -191,7 +192,7 @@ impl Forwards {
 impl Replica {
     // ---- The follower.
 
-    /// Whether this replica forwards commands and leader reads of this client, instead of referring it to the leader.
+    /// Whether this replica forwards this client's commands and leader reads, instead of redirecting the client.
     pub(super) fn forwards_for(&self, connection: ConnectionId) -> bool {
         self.options.participant == Participant::Forward || connection.is_local()
     }
@@ -200,7 +201,7 @@ impl Replica {
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let is_voter = self.is_running() && self.links.votes();
         let leader = self.followed_leader.filter(|leader| *leader != self.me && is_voter);
-        // A client's hint may have triggered the pre-vote, so a pre-candidate's leader may still be alive.
+        // A pre-candidate's leader may still be alive: a mere hint from a client may have triggered the pre-vote.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
     }
@@ -270,7 +271,8 @@ impl Replica {
     /// Times out a command if the leader has not reported its index in time, or its batch was not executed here in
     /// time: this replica may hear the leader and still be unable to fetch that batch.
     ///
-    /// While bulk data moves, the commands probably wait behind it, and a retry would only add load.
+    /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
+    /// would only add load.
     pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;
@@ -298,8 +300,8 @@ impl Replica {
         while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             forwards.acknowledge(now, number, sent.is_urgent);
-            // The leader is not answering. Refuse the queued commands too; otherwise each send window of them would
-            // wait for the same timeout in turn.
+            // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
+            // at a time, and each such group would wait for the same timeout.
             forwards.backlog.refuse_all(turn, leader);
         }
     }
@@ -326,8 +328,8 @@ impl Replica {
         }
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
         if matches!(outcome, ForwardOutcome::Overloaded { retry_after, .. } if retry_after > Span::ZERO) {
-            // Otherwise refused commands keep the link's queue full. This replica's acceptances wait in that queue, so
-            // the leader commits less and refuses more.
+            // Without backing off, commands that will be refused keep the link's queue full. This replica's acceptances
+            // wait in that queue, so the leader commits less and refuses more.
             forwards.backlog.back_off();
         }
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
@@ -409,8 +411,9 @@ impl Replica {
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
         let is_congested = self.requests.backlog.is_congested(turn.now);
         if batch.is_large() && is_congested {
-            // The follower's acceptances wait behind its commands. The send window must not mistake that delay for its
-            // own queue: it would shrink, and the follower would fill the link with commands that are then refused.
+            // The follower's acceptances wait behind the commands that it forwards. If the leader's send window took
+            // that delay for a queue of its own batches, it would shrink, and the follower would fill the link with
+            // commands that are then refused.
             self.requests.backlog.expect_delayed_acks();
         }
         for ((position, (caller, command)), timeout) in
@@ -420,7 +423,7 @@ impl Replica {
             let deadline = turn.now + Span::millis(u64::from(*timeout));
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
-        // The receipt follows any refusal, so that the follower shrinks its send window before it sends more.
+        // `Received` is sent after any refusal, so that the follower shrinks its send window before it sends more.
         if batch.is_large() || is_congested {
             reply(turn, ForwardOutcome::Received);
         }

@@ -8,9 +8,9 @@
 //!   member that was slow a moment ago is not trusted after one good answer, and the choice of members does not flap.
 //!   For an unanswered heartbeat, the time since it was sent counts as the round trip, so a silent member is known to
 //!   be slow.
-//! - *Lag*: how many times slower a member is than the fastest one, as a power of two. Differences below a factor of
-//!   two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike, such
-//!   as a pause of the leader, favours none of them.
+//! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
+//!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
+//!   such as a pause of the leader, favours none of them.
 //! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that answered a request late is
 //!   ranked last for a while. That period doubles each time the member is late again soon after the period ends. The
 //!   next batch sent to the member tests it again.
@@ -53,7 +53,7 @@ pub(super) struct PeerLatency {
 
 #[derive(Clone, Debug, Default)]
 struct PeerStats {
-    /// The earliest heartbeat that is still unanswered, and when it was sent.
+    /// The round of the earliest heartbeat that is still unanswered, and when it was sent.
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<Span>,
@@ -77,14 +77,14 @@ impl PeerLatency {
         }
     }
 
-    /// Records that `node` acknowledged heartbeat `round`. If an earlier one is still unanswered, this round trip is
-    /// not measured: its sending time was not kept.
+    /// Records that `node` acknowledged heartbeat `round`. If an earlier heartbeat is still unanswered, no round trip
+    /// is measured, because only the sending time of the earliest unanswered heartbeat is kept.
     pub(super) fn heartbeat_acked(&mut self, node: NodeId, round: u64, now: Time) {
         let Some(member) = self.members.get_mut(&node) else { return };
-        if let Some((oldest, at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
+        if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
             && oldest == round
         {
-            member.round_trip = Some(updated_estimate(member.round_trip, now.since(at)));
+            member.round_trip = Some(updated_estimate(member.round_trip, now.since(sent_at)));
         }
     }
 
@@ -96,15 +96,15 @@ impl PeerLatency {
             return SUSPECTED;
         }
         let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
-        let elapsed = member.unacked.map_or(Span::ZERO, |(_, at)| now.since(at));
+        let unacked_for = member.unacked.map_or(Span::ZERO, |(_, sent_at)| now.since(sent_at));
         let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
-        let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(elapsed).0.saturating_add(noise);
+        let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(unacked_for).0.saturating_add(noise);
         (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
     }
 
     // ---- Suspicion.
 
-    /// Records that `node` was late with a request.
+    /// Suspects `node`, because it has not answered a request in time.
     pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
         let member = self.members.entry(node).or_default();
         let duration = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
@@ -154,7 +154,7 @@ mod tests {
         Time::ZERO + Span::millis(millis)
     }
 
-    /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `n2_millis`.
+    /// Sends heartbeats every 200 ms, starting with round `first`. N1 answers after 20 ms, N2 after `n2_millis`.
     fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, n2_millis: u64) {
         for round in first..first + rounds {
             let others = [N1, N2].into_iter().collect();

@@ -6,8 +6,8 @@
 //! does not start from a stamp that an earlier leader may have issued and lost, so no time is counted twice (H13).
 //! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
 //! can send a keep-alive. So log time may lag behind real time, and runs ahead of it only by the rate error of the
-//! clocks. A stamp also records its view and the index from which its time was counted, because the batch may be
-//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//! clocks. A stamp also records the leader's view and the index from which the leader counted time, because the batch
+//! may be committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
     Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
@@ -41,31 +41,31 @@ impl Role {
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) view: View,
-    /// The last index of the recovered range.
+    /// The last index of the *recovered range*: the indexes that phase 1 has decided for this leader.
     pub(super) recovered_until: Index,
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
     pub(super) is_window_open: bool,
     pub(super) window: Window,
     /// When this node became the leader.
     pub(super) elected_at: Time,
-    /// Number of the last heartbeat sent.
+    /// The number of the last heartbeat sent. It has nothing to do with the round of a view.
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
-    /// The nonce of each follower's latest forwarded message. The key's flag is false for ordinary commands, and true
-    /// for urgent commands and changes.
+    /// The nonce of each follower's latest forwarded message, for each lane. The `bool` in the key is false for
+    /// ordinary commands, and true for urgent commands and configuration changes.
     pub(super) last_forward_nonces: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
     pub(super) latency: PeerLatency,
     /// Decides whether to ask only a quorum of peers, for `thrifty = auto`.
     pub(super) adaptive_thrifty: AdaptiveThrifty,
-    /// Number of proposals meant for a delegate. It selects the next delegate in rotation.
+    /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     pub(super) delegation_count: u64,
     /// The rest of the recovered range. Each of these batches is still to be proposed, or kept if it is already
     /// committed.
     pub(super) recovery_plan: VecDeque<(Index, Decision)>,
     /// Up to this index an earlier leader may have made proposals that no promise reported. These indexes are filled
-    /// with no-ops first.
+    /// with no-ops before any request is proposed.
     pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
     /// Everything up to here must be committed so that some replica can complete the repair of its log.
@@ -93,7 +93,7 @@ pub(super) struct Ack {
     pub(super) round: u64,
     /// When it arrived.
     pub(super) received_at: Time,
-    /// The last contact with the follower: this acknowledgement, or later bulk data.
+    /// When the follower was last heard: the arrival of this acknowledgement, or of later bulk data.
     pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
@@ -145,7 +145,7 @@ impl Leader {
         }
     }
 
-    /// Whether a sample older than an election timeout exists.
+    /// Whether the commit index of at least an election timeout ago is known.
     pub(super) fn has_samples(&self) -> bool {
         self.samples[0].is_some()
     }
@@ -160,13 +160,14 @@ impl Leader {
         self.earlier_commit_index().is_some_and(|committed| index <= committed)
     }
 
+    /// Raises the field `fill_until` to `until`, if that is higher.
     pub(super) fn fill_until(&mut self, until: Option<Index>) {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
-    /// Whether a committed batch proves that a later view exists, because it differs from this leader's proposal at
-    /// `index`. An equal batch may also have been chosen by a later view, but then everything that this leader says
-    /// about it is still true.
+    /// Whether `batch`, committed at `index`, proves that a later view exists: this leader has proposed a different
+    /// batch there, or none yet. An equal batch may also have been chosen by a later view, but then everything that
+    /// this leader says about that batch is still true.
     pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
         let planned =
             || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
@@ -177,7 +178,8 @@ impl Leader {
     }
 
     /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk, unless
-    /// the peers have already chosen it. A batch proposed now would not be durable any sooner.
+    /// the peers have already chosen it. Proposing the requests before that sync ends would not make them durable any
+    /// sooner.
     pub(super) fn waits_for_own_sync(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))

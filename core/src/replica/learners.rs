@@ -1,15 +1,16 @@
-//! Learners: disks of the cluster without a vote (`Standing`). A learner is either a new disk that is waiting to become
-//! a voter, or a removed disk.
+//! Learners: disks of the cluster without a vote. A learner is either a new disk that is waiting to become a voter, or
+//! a removed disk.
 //!
-//! Both ends of a link to a learner periodically send their [`PeerStatus`]. So a learner learns the latest epoch and
-//! commit index from any member, even if it does not know the leader's address yet, and the leader knows which learners
-//! are up to date. A learner only fetches committed entries and snapshots, which are valid in every epoch.
+//! Both ends of a link to a learner periodically report their [`PeerStatus`] in a `Standing` message. So a learner
+//! learns the latest epoch and commit index from any member, even if it does not know the leader's address yet, and the
+//! leader knows which learners are up to date. A learner only fetches committed entries and snapshots, which are valid
+//! in every epoch.
 //!
 //! # Leaving
-//! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of its epoch
-//! is committed. A phase 2 quorum of the new voters has accepted that entry, so each of them has entered the epoch and
-//! holds everything before it. Until then, the removed disks might be the only ones that can finish the old epoch.
-//! Every leader proposes that entry, even without clients.
+//! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
+//! epoch is committed. A phase 2 quorum of the new voters has accepted that entry, so each member of that quorum has
+//! entered the epoch and holds everything before it. Until then, the removed disks might be the only ones that can
+//! finish the old epoch. Every leader proposes that first entry, even without clients.
 //!
 //! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
 //! leader promotes a disk only if the disk has reported, in the leader's epoch, that it is waiting to become a voter. A
@@ -78,8 +79,8 @@ impl Replica {
         self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
-    /// Stops a removed member one election timeout after the new voters no longer need it. Meanwhile it refers its
-    /// clients to the leader, and answers the client that asked for the removal.
+    /// Stops a removed member one election timeout after the new voters no longer need it. Meanwhile the member
+    /// refers its clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
@@ -125,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// The time since the last contact with the disk that votes for `id`. It is taken from that disk's
-    /// acknowledgements, or from the state of its link if there are none.
+    /// The time since the last contact with the disk that votes for `id`. It is taken from that disk's heartbeat
+    /// acknowledgements or, if there are none, from the state of its link.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };

@@ -3,9 +3,9 @@
 //! [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
-//! 1. A member that acknowledges a heartbeat promises no view of another node for the lease's duration, measured on
-//!    its own clock from when it received the heartbeat. In that time it answers no `Prepare`, supports no pre-vote,
-//!    and starts no candidacy.
+//! 1. A member that acknowledges a heartbeat *grants* a lease to the sender: it promises no view of any other node for
+//!    the lease's duration, measured on its own clock from when it received the heartbeat. In that time it answers no
+//!    `Prepare`, supports no pre-vote, and starts no candidacy.
 //! 2. A member that has just started may have acknowledged anything before, so it waits for the same duration after its
 //!    start.
 //! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
@@ -17,16 +17,17 @@
 //! # Why this is linearizable
 //! The clock is read once, after the read has arrived. **Claim**: while a lease of view v is valid, the members that
 //! have promised more than v contain no phase 1 quorum. So everything chosen by then was chosen in v or recovered by
-//! it, and is not above the read index. With delegates that index is the highest one proposed, because delegates may
-//! know earlier that a batch is chosen. Waiting for the index to be applied makes the read later, not older.
+//! v's leader, and is not above the read index. With delegates that index is the highest one proposed, because
+//! delegates may know before the leader that a batch is chosen. Waiting for the index to be applied delays the read,
+//! but does not make its result stale.
 //!
 //! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. It intersects
 //! the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each intersects
 //! every phase 2 quorum.) Take a member m of both, and its first promise above v. It acknowledged the round before that
 //! promise, because afterwards it would have refused. If m is the leader of v, or promised a later view of that leader,
 //! then v has no leader any more, and its lease is void. Otherwise rule 1 delayed m's promise:
-//! - m answered a `Prepare`, or started a candidacy itself. It cannot have learned of the view from that view's leader
-//!   (which a lease does not prevent): no node led a view above v yet, because that takes a phase 1 quorum.
+//! - m answered a `Prepare`, or started a candidacy itself. A grant does not keep m from following the leader of a
+//!   higher view, but there was no such leader yet, because leading takes the promises of a phase 1 quorum.
 //! - m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats of v
 //!   only. If it crashed in between, rule 2 applies.
 //! - Its grant had not been released. Only the leader of v releases it, after it has stopped leading. m accepts the
@@ -41,8 +42,8 @@
 //!   restarts leads none of its earlier views, and rule 2 binds it too.
 //! - *Pauses*: a driver reads its clock after input has arrived, and the clock advances while the process or machine is
 //!   suspended. A suspended leader finds its lease expired. A read that is evaluated late, or whose reply leaves late,
-//!   still shows at least the state that it had to show when the lease covered it. A suspended follower counts from
-//!   when it read its clock, which is after the round was sent.
+//!   still shows a state at least as new as the one required when the lease was checked. A suspended follower times its
+//!   grant from when it read its clock, which is after the round was sent.
 //! - *Late, lost and repeated messages*: acknowledgements carry the view and the round, and a round is timed from when
 //!   it was sent. A heartbeat received late or twice only binds the member for longer than necessary.
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
@@ -56,9 +57,9 @@
 //!   reading may be ahead of the clock, by less than the transit time of a message.
 //!
 //! # What it costs
-//! After a leader dies, no other is elected before its lease is over, nor within a lease's duration after a member
-//! needed for the election has started. A leadership transfer costs nothing more: a member that misses the release
-//! answers the successor's repeated `Prepare` once its grant is over.
+//! After a leader dies, no other is elected before the dead leader's lease is over, nor within a lease's duration after
+//! the start of a member that the election needs. A leadership transfer has no additional cost: a member that misses
+//! the release answers the successor's repeated `Prepare` once its own grant is over.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{

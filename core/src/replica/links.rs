@@ -8,18 +8,18 @@
 //! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes
 //! two steps, so that two sets of disks can never start under the same ids:
 //! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
-//! 2. A member is complete, and starts the protocol, once it has heard from *every* member that the same bootstrap is
-//!    durable there, or has heard from one complete member.
+//! 2. A member is *complete*, and starts the protocol, once *every* member has reported that it has persisted the same
+//!    list and id, or once one complete member has sent `Hello`.
 //!
 //! A bootstrapped disk never joins another cluster. Completeness need not be stored: only a complete node makes a
 //! promise above [`View::ZERO`], and a node without such a promise has not voted yet.
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
-//! a change lists. A disk of the same cluster without a vote is a *learner*: a new disk that has joined, under the id
-//! of a lost disk or any other id, or a disk that was removed. A new disk knows the bootstrap, which an emptied
+//! a change lists. A disk of the same cluster without a vote is a *learner*: either a disk that was removed, or a new
+//! disk that has joined, under the id of a lost disk or any other id. A new disk knows the bootstrap, which an emptied
 //! directory does not. A learner follows the log and serves it ([`super::learners`]). A link belongs to the disk that
-//! sent `Hello` on it last, and its votes count only if that disk votes.
+//! last sent `Hello` on it, and votes that arrive on the link count only if that disk has a vote.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
@@ -29,8 +29,8 @@
 //!   request of the new disk ([`Replica::rebase_request_numbers`]).
 //! - *Each end* of a link goes by its own epoch. If the epochs differ, the end that is behind learns of a later view,
 //!   and catches up before it votes again.
-//! - *A late `Hello`* of the old disk may make a link appear to belong to it. Then votes of the new disk are ignored
-//!   until the next handshake, and nothing is counted that was not sent.
+//! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
+//!   ignored until the next handshake, but no vote is counted that was not sent.
 
 use super::{
     Replica,
@@ -57,7 +57,7 @@ const DISKS_REMEMBERED_MAX: usize = 4;
 pub(super) struct Links {
     me: NodeId,
     nonce: DiskNonce,
-    /// The highest level that this node supports.
+    /// The highest [level] that this node supports.
     level: u32,
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
@@ -65,7 +65,7 @@ pub(super) struct Links {
     /// Whether `bootstrap` is durable here.
     bootstrapped: bool,
     is_bootstrap_complete: bool,
-    /// Members that reported the bootstrap durable.
+    /// Members that have reported that the bootstrap is durable on their disk.
     bootstrapped_members: NodeSet,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
@@ -249,7 +249,7 @@ impl Links {
         }
     }
 
-    /// Records a valid `Hello`. Returns whether it binds the link to a new disk.
+    /// Records a valid `Hello`. Returns whether it binds the link to a disk to which the link was not bound before.
     fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
         let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
@@ -342,8 +342,8 @@ impl Links {
 
     /// The reason to refuse `hello`, if there is one.
     ///
-    /// The last argument holds the level of the cluster, the current epoch, and a cut-off time: another disk may take
-    /// over a member's link only if the voting disk has been disconnected since then.
+    /// `level_min` is the level of the cluster, and `epoch` the current epoch. Another disk may take over a member's
+    /// link only if the voting disk has not been connected at any time after `absent_since`.
     fn link_refusal(
         &self,
         from: NodeId,
@@ -413,8 +413,8 @@ impl Replica {
     /// Repeats `Hello` on links whose peer has not answered.
     pub(super) fn retry_hello(&mut self, turn: &mut Turn) {
         let silent = self.links.connected.difference(self.links.known());
-        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. Votes would reveal the mistake,
-        // but a learner sends none.
+        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. A voter's votes reveal such a
+        // mistake. A learner sends none, so it repeats its `Hello` on every link.
         let targets = if self.is_running() && self.links.votes() { silent } else { self.links.connected };
         if !targets.is_empty() {
             self.send_hello(turn, targets, true);
@@ -470,7 +470,7 @@ impl Replica {
         if hello.answer {
             self.send_hello(turn, NodeSet::only(from), false);
         }
-        // The peer has been sent this node's `Hello`, either before its own `Hello` or just now in reply to it.
+        // By now this node has sent its `Hello` to the peer: before the peer's `Hello` arrived, or just now in reply.
         if is_new && let Some(launch) = &self.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }
@@ -542,12 +542,12 @@ impl Replica {
         }
         // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
         // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a
-        // misconfiguration.
+        // misconfiguration. In all cases, `is_outdated` says whether this node must stop.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
-            // If this disk has learned the bootstrap meanwhile, the refusal is outdated: it answers an earlier `Hello`.
+            // If this disk has learned the bootstrap meanwhile, the refusal is void: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.bootstrapped,
-            // The sender may not have heard yet that this disk has replaced the other one.
+            // The sender may not have heard yet that this disk has replaced the one that it knows as the voter.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
             _ => self.links.bootstrap.is_none(),
         };

@@ -9,8 +9,8 @@
 //!   never decreases;
 //! - a committed batch is never replaced, nor is another batch accepted at its index;
 //! - the accepted view at an index never decreases;
-//! - an `unknown` (a lost record of which only the header survived) is newer than the `accepted` beside it. That batch
-//!   must then be neither executed nor reported as the newest acceptance.
+//! - an `unknown` (a lost record of which only the header survived) is newer than the `accepted` beside it. The batch
+//!   in `accepted` must then be neither executed nor reported as the newest acceptance.
 
 use crate::{
     batch::Batch,
@@ -34,7 +34,8 @@ const LOST_RECORDS_MAX: u64 = 1 << 24;
 pub struct LogGap(pub Index, pub Index);
 
 /// Checks the indexes that a disk claims to hold, before the log allocates an entry for each index between them. `held`
-/// is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
+/// is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed. `loss` says
+/// whether records were lost that recovery cannot identify.
 ///
 /// A replica records every index it holds, none of them more than [`GAP_MAX`] above those recorded before. So unless
 /// records were lost, neighbours are at most that far apart, and the commit index is not above the last entry.
@@ -78,9 +79,9 @@ impl LogEntry {
 /// The effect of an acceptance on the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Acceptance {
-    /// Whether it must be journalled: false if it only repeats an earlier one.
+    /// Whether the acceptance must be journalled: false if it only repeats an earlier one.
     pub needs_record: bool,
-    /// Whether it restored a lost batch.
+    /// Whether the acceptance replaced a lost record (an `unknown`).
     pub repaired: bool,
     /// Whether the acceptance made the entry committed. That happens if this replica knew the batch to be committed,
     /// and then lost its body.
@@ -101,8 +102,9 @@ pub struct Log {
     /// covers the base is lost.
     history: ConfigurationHistory,
     unknown_count: u64,
-    /// Bytes of all batches held now, and of all batches ever added.
+    /// Bytes of all batches held now.
     bytes: u64,
+    /// Bytes of all batches ever added.
     bytes_added: u64,
 }
 
@@ -152,7 +154,7 @@ impl Log {
         self.entries.is_empty()
     }
 
-    /// Removes entries up to `index`, limited to `at_most` per call. They must be committed and in a durable snapshot.
+    /// Removes entries up to `index`, but no more than `at_most`. They must be committed and in a durable snapshot.
     pub fn compact(&mut self, index: Index, at_most: u64) {
         assert!(index <= self.commit_index, "only committed entries are compacted");
         let to = index.min(self.base().plus(at_most));
@@ -183,8 +185,8 @@ impl Log {
         self.advance_commit_index();
     }
 
-    /// Restores the configurations that were lost with the state, from a snapshot at `index`. `index` must be neither
-    /// below the base nor above the commit index.
+    /// Restores the configurations, which were lost together with the snapshot. `history` comes from another snapshot,
+    /// at `index`, which must be neither below the base nor above the commit index.
     pub fn restore_history(&mut self, index: Index, mut history: ConfigurationHistory) {
         for at in (index.next().0..=self.commit_index.0).map(Index) {
             history.observe(at, self.accepted_batch(at));
@@ -385,7 +387,7 @@ impl Log {
         &mut self.entries[at]
     }
 
-    /// Updates the byte counts: an entry of `before` bytes now has `now` bytes.
+    /// Updates the byte counts for an entry whose size has changed from `before` to `now`, both in bytes.
     fn count_bytes(&mut self, before: u64, now: u64) {
         self.bytes = self.bytes - before + now;
         self.bytes_added += now;

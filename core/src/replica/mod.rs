@@ -43,8 +43,8 @@
 //! ```
 //!
 //! This module has no clock, thread, socket or file, and does not know what it replicates: batches are bytes that
-//! [`crate::service`] executes in log order. It states what must be durable before a message leaves ([`turn`]); the
-//! journal reports when that state is durable.
+//! [`crate::service`] executes in log order. The replica says which records must be durable before a message leaves
+//! ([`turn`]); the journal reports when they are.
 
 mod adaptive_thrifty;
 pub mod admission;
@@ -126,7 +126,7 @@ pub struct Replica {
     /// has synced up to `promise_ticket`.
     promised: View,
     promise_ticket: Ticket,
-    /// The highest round seen in any message. A pre-vote asks for the next round.
+    /// The highest round of any view seen in a message. A pre-vote asks for the next round.
     highest_round: u64,
     role: Role,
     log: Log,
@@ -150,7 +150,7 @@ pub struct Replica {
     last_contact: Time,
     /// When the link to the leader broke, unless this node has heard from the leader since.
     disconnected_at: Option<Time>,
-    /// Bulk data from that leader counts as contact until this time.
+    /// Until this time, bulk data from the followed leader counts as hearing from it.
     bulk_contact_until: Time,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
@@ -160,7 +160,7 @@ pub struct Replica {
     fetched_batches: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
     candidacy_timeouts: u32,
-    /// Whether, since it last heard from a leader, this node has skipped an election in favour of less lagging members.
+    /// Whether this node has skipped an election since it last heard from a leader, because others may be less behind.
     has_deferred: bool,
     progress: LeaderProgress,
     timers: Timers,
@@ -357,8 +357,8 @@ impl Replica {
         }
     }
 
-    /// Releases what was waiting for records that are now durable: sends held messages, and counts or reports this
-    /// node's acceptances. Then ends the epoch, if that has become possible since the last call.
+    /// Performs the effects that waited for records which are now durable: sends held messages, and counts or reports
+    /// this node's acceptances. Then ends the epoch, if that has become possible since the last call.
     pub fn release(&mut self, turn: &mut Turn) {
         self.release_durable(turn);
         while self.end_epoch(turn) {
@@ -475,7 +475,7 @@ impl Replica {
         self.requests.backlog.bytes() + self.forwards.backlog.bytes()
     }
 
-    /// Whether a write or a session request is queued, proposed or forwarded here, so that an answer will follow.
+    /// Whether this node has queued, proposed or forwarded this write or session request, so an answer will follow.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
     }
@@ -533,7 +533,7 @@ impl Replica {
         self.configuration.quorums().members()
     }
 
-    /// Whether this id is valid for another member or a learner.
+    /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.
     fn is_peer(&self, id: NodeId) -> bool {
         id != self.me && id.0 < NodeId::LIMIT
     }
@@ -552,7 +552,7 @@ impl Replica {
 
     // ---- Role changes. Only these functions assign `role`.
 
-    /// Promises `view` if it is higher than the current promise. `leader` is set if the message came from that view's
+    /// Promises `view` if it is higher than the current promise. `leader` is set if the view was learned from its own
     /// leader; this replica then follows that leader.
     fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
         assert!(view >= self.promised, "the promised view never decreases");
@@ -574,7 +574,7 @@ impl Replica {
         }
     }
 
-    /// Promises `view`: nothing below it is accepted from now on. The promise is durable once the journal covers it.
+    /// Promises `view`: nothing below it is accepted from now on. The promise is durable after the journal's sync.
     fn promise_view(&mut self, turn: &mut Turn, view: View) {
         assert!(view > self.promised, "a promise is made once");
         self.promised = view;
@@ -636,7 +636,7 @@ impl Replica {
         }
     }
 
-    /// Refuses every client and peer that waits for this node as the leader.
+    /// Refuses every client and peer that waits for a leader's answer, whether from this node or through it.
     fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_all(turn, &self.options, leader);

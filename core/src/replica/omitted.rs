@@ -6,9 +6,9 @@
 //! fetch them again.
 //!
 //! # Why it is safe
-//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the answers of
+//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the promises of
 //! the present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
-//! does not lead, and the next candidacy decides from other answers. A crash loses the batches and nothing else.
+//! does not lead, and the next candidacy decides from other promises. A crash loses the batches and nothing else.
 
 use super::{
     Replica, Role,
@@ -25,7 +25,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// Maximum payload bytes in one answer, unless a single batch is larger.
+/// No further batch is added to an answer once it has this many payload bytes.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// The digest of each decided batch that a candidate lacks, and the members that have it.
@@ -61,20 +61,22 @@ impl Replica {
         }
     }
 
-    /// Asks for the first missing batches. The request goes to the next member after `last_asked` that holds them.
+    /// Asks one member for those of the first missing batches that it holds. That member is the next one after
+    /// `last_asked` among the holders of the very first missing batch.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
         else {
             return;
         };
-        let held = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
-        let wanted = held.map(|(index, (digest, _))| (*index, *digest)).collect();
+        let at_peer = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
+        let wanted = at_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }
 
-    /// Retries a request whose answer is lost, and shows all members that this candidate is alive.
+    /// Retries a request whose answer is lost. Until that is due, an empty request shows all members that this
+    /// candidate is alive.
     pub(super) fn retry_omitted(&mut self, turn: &mut Turn) {
         let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role
         else {

@@ -4,9 +4,9 @@
 //!   arrived --(request sent)--> in flight --(answer gives an index)--> answered --(index applied)--> out
 //! ```
 //!
-//! Only one request to peers is in flight, and all reads that arrived before it share it. Later reads wait for the next
-//! request: they may have to see writes that happened after the peers answered (H14). An answer is matched to its
-//! request by a number that is unique within this incarnation, and by the request state `Q`.
+//! Only one request to peers is in flight. It serves all reads that arrived before it was sent. Later reads wait for
+//! the next request: they may have to see writes that happened after the peers answered (H14). An answer is matched to
+//! its request by a number that is unique within this incarnation, and by `Q`, the caller's own data about the request.
 
 use super::reads::Read;
 use crate::{
@@ -21,7 +21,7 @@ pub(super) struct PendingReads<Q> {
     arrived: Vec<Read>,
     in_flight: Option<InFlight<Q>>,
     answered: VecDeque<AnsweredReads>,
-    /// Number of the last request in this incarnation.
+    /// The number given to the last request in this incarnation.
     counter: u64,
 }
 
@@ -30,6 +30,7 @@ pub(super) struct PendingReads<Q> {
 pub(super) struct InFlight<Q> {
     pub(super) number: u64,
     pub(super) request: Q,
+    /// When the request was first sent.
     since: Time,
     reads: Vec<Read>,
 }
@@ -38,6 +39,7 @@ pub(super) struct InFlight<Q> {
 #[derive(Clone, Debug)]
 struct AnsweredReads {
     index: Index,
+    /// When the request was first sent.
     since: Time,
     reads: Vec<Read>,
 }
@@ -49,7 +51,7 @@ impl<Q> Default for PendingReads<Q> {
 }
 
 impl<Q> PendingReads<Q> {
-    /// Number of reads in progress.
+    /// How many reads are in progress.
     pub(super) fn len(&self) -> usize {
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
         self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
@@ -117,17 +119,17 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// Removes the reads whose request was sent before `time`; [`Time::NEVER`] removes all.
-    pub(super) fn take_older_than(&mut self, time: Time) -> Vec<Read> {
+    /// Removes the reads whose request was sent before `cutoff`; [`Time::NEVER`] removes all.
+    pub(super) fn take_older_than(&mut self, cutoff: Time) -> Vec<Read> {
         let mut taken = self
             .in_flight
-            .take_if(|in_flight| in_flight.since < time)
+            .take_if(|in_flight| in_flight.since < cutoff)
             .map_or_else(Vec::new, |in_flight| in_flight.reads);
         // Requests are sent one at a time, so the oldest comes first.
-        while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < time) {
+        while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < cutoff) {
             taken.append(&mut expired.reads);
         }
-        if time == Time::NEVER {
+        if cutoff == Time::NEVER {
             taken.append(&mut self.arrived);
         }
         taken

@@ -4,9 +4,10 @@
 //! index j only when everything up to j - W is committed.
 //!
 //! # Index exclusivity
-//! With this setting no index ever carries two different client batches. Above the recovered range an earlier leader
-//! may have proposed up to a window of batches that no phase 1 quorum has seen. So a new leader first proposes a window
-//! of no-ops there, as ordinary proposals that obey the window (H9).
+//! With this setting no index ever carries two different client batches. The *recovered range* is the indexes that a
+//! new leader proposes again after phase 1. Above that range an earlier leader may have proposed up to W batches that
+//! no phase 1 quorum has seen. So a new leader first proposes W no-ops there, as ordinary proposals that obey the
+//! window (H9).
 //!
 //! That is enough only if the earlier leader advanced its window solely on commits of its own view, because those are
 //! the commits that the phase 1 quorum has seen. So a leader steps down if it fetches a committed entry above its
@@ -29,7 +30,7 @@ use crate::{
 };
 use alloc::collections::vec_deque;
 
-/// The next proposal.
+/// The kind of the next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     /// The batch that starts a restored cluster.
@@ -88,7 +89,7 @@ impl Replica {
         self.next_proposal(now, next_expiry).is_some()
     }
 
-    /// The next proposal, if one is ready. Client requests come before ticks.
+    /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
     fn next_proposal(&self, now: Time, next_expiry: Option<Time>) -> Option<Next> {
         let Role::Leader(leader) = &self.role else { return None };
         let next = leader.window.next();
@@ -162,7 +163,7 @@ impl Replica {
         self.propose(turn, batch, false, origin);
     }
 
-    /// Whether the window has room for another proposal, and its index belongs to this epoch.
+    /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
     pub(super) fn window_has_room(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let next = leader.window.next();
@@ -184,8 +185,8 @@ impl Replica {
         self.role.leader_mut().start_batch = Some(start);
     }
 
-    /// Whether the recovered range and any start batch after it are committed, so that the window can open once they
-    /// are applied.
+    /// Whether the recovered range is committed, and also the batch that starts a restored cluster, if there is one.
+    /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
         let recovered = |leader: &Leader| {
             let last = leader.recovered_until.max(leader.window.last());

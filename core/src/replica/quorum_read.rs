@@ -8,11 +8,12 @@
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
 //! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that quorum, and a member of
-//! both had accepted the batch before it was asked. That member never answers with an index below the batch's:
+//! both had accepted the batch before being asked. That member never answers with an index below the batch's:
 //! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
-//! - A round starts after all of its reads have arrived, and answers carry the round and the incarnation, so no answer
-//!   to an earlier round is counted (H14). A request may be sent several times; any copy may be answered.
+//! - A request starts after all of its reads have arrived, and answers carry the request's number and the incarnation,
+//!   so no answer to an earlier request is counted (H14). A request may be sent several times; any copy may be
+//!   answered.
 //! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
 //!
 //! So everything that such a read must see is executed before it is evaluated. Only chosen batches are executed, so
@@ -41,7 +42,7 @@ use crate::{
 /// Quorum reads in progress at this replica.
 pub(super) type QuorumReads = PendingReads<Round>;
 
-/// The answers received so far for the current request.
+/// The answers received so far for the current request. Unrelated to the round of a view.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     /// Members that have answered.
@@ -59,7 +60,7 @@ pub(super) struct HighWaterReply {
 }
 
 impl Replica {
-    /// Accepts a quorum read. It is answered or refused later.
+    /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
     pub fn participant_read(&mut self, turn: &mut Turn, read: Read) {
         if !self.options.participant_read {
             return refuse(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
@@ -78,7 +79,7 @@ impl Replica {
         self.quorum_reads.wants_request() && self.may_vote()
     }
 
-    /// Starts a round for all reads that have arrived.
+    /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(super) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
         let answered = if self.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
         let number = self.quorum_reads.ask(Round { answered, high: self.high_index() }, turn.now);

@@ -1,10 +1,10 @@
 //! Read index at a follower: it serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
 //! `ReadIndex`).
 //!
-//! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower accepts leader
-//! reads too. It asks the leader which index they must see, waits until it has executed everything up to there, and
-//! evaluates them once, on its own state. So a client that can reach only one member is served, and the leader sends an
-//! index instead of an evaluated answer.
+//! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
+//! reads that are meant for the leader. The follower asks the leader which index they must see, executes everything up
+//! to there, and evaluates them once, on its own state. So a client that can reach only one member is served, and the
+//! leader sends an index instead of an evaluated answer.
 //!
 //! # Why this is linearizable
 //! The leader treats the request like a read of its own ([`super::reads`]). It picks an index, and answers once a phase
@@ -49,7 +49,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
-    /// This replica's pending reads. The request state is the leader that was asked.
+    /// This replica's pending reads. Their request is stored with the id of the leader that was asked.
     reads: PendingReads<NodeId>,
     /// At a leader: the newest request of each follower.
     follower_requests: BTreeMap<NodeId, FollowerRequest>,
@@ -102,7 +102,7 @@ impl ReadIndexRequests {
         }
     }
 
-    /// Moves all requests to the next round, because the leader moves to a new view.
+    /// Moves all followers' requests to the next heartbeat round, because the leader moves to a new view.
     pub(super) fn confirm_again(&mut self) {
         self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
@@ -138,7 +138,8 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) 
 impl Replica {
     // ---- The follower.
 
-    /// Accepts a leader read on a follower. Returns the read to the caller if this replica does not serve such reads.
+    /// Accepts, on a follower, a read that is meant for the leader. Returns the read to the caller if this replica does
+    /// not serve such reads.
     pub(super) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
@@ -184,7 +185,7 @@ impl Replica {
         }
         match index {
             Some(index) => self.index_requests.reads.answer(index),
-            // That node may not know the new leader. Clients are not referred back to it.
+            // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
                 let leader = self.followed_leader.filter(|leader| *leader != self.me && *leader != from);
                 let reads = self.index_requests.reads.cancel_request();

@@ -5,24 +5,25 @@
 //! once. The index is the commit index if the leader counts all acceptances itself. With delegates it is the highest
 //! proposed index, because a delegate may know that a write is chosen, and answer it, before the leader knows.
 //!
-//! Why that is linearizable: every write acknowledged before the read arrived was proposed by this view or lies in its
-//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. That is
-//! impossible: such a view's phase 1 quorum intersects the quorum that acknowledged the round. A member of both
-//! acknowledged after the read arrived, and had promised nothing higher by then.
+//! Why that is linearizable: every write answered before the read arrived was proposed by this view or lies in its
+//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No view can
+//! have done so: its phase 1 quorum intersects the quorum that acknowledged the round. A member of both quorums
+//! acknowledged the round after the read arrived, and had promised nothing higher by then.
 //!
 //! Reads may share a round that has not been sent yet, never one in progress (H14). Rounds are numbered within a view,
 //! and a view is led in one incarnation only. So an acknowledgement meant for an earlier incarnation never counts.
 //!
 //! # A leader whose disk stalls
-//! The leader steps down if the others can commit without it. It knows that they can when an entry commits that is not
+//! The leader steps down if the others can commit without it. The proof is a committed entry that is not yet
 //! durable here. If nothing is in flight, it proposes an empty batch to find out. If the others cannot commit, because
 //! their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes and
 //! answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
 //!
-//! A slow disk is not a stalled disk, so the timeout grows with the size of a write. Before that timeout, the leader
-//! steps down only if the other members' disks are an election timeout ahead of its own.
+//! A slow disk is not a stalled disk, so the larger a write is, the longer it may take before the disk counts as
+//! stalled. Until then, the leader steps down only if the other members' disks are an election timeout ahead of its
+//! own disk.
 
 use super::{
     Replica, Role,
@@ -193,8 +194,8 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead. Rounds for reads do not postpone the regular heartbeat, because a steady stream of reads would then
-    /// prevent these checks.
+    /// instead. Rounds for reads do not postpone the regular heartbeat, because if they did, a steady stream of
+    /// reads would prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.is_disk_stalled(turn);
         if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {
@@ -345,7 +346,7 @@ impl Replica {
     /// Whether the disk is stalled, which means one of the following:
     /// - It accepts no writes.
     /// - A write has taken an election timeout longer than expected for its size.
-    /// - The log is full, and the disk has had no room for a snapshot for an election timeout.
+    /// - The log is full, and for an election timeout the disk has had no room for a snapshot.
     pub fn is_disk_stalled(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
@@ -358,9 +359,10 @@ impl Replica {
         Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
-    /// Whether this leader's disk has not answered for an election timeout, and the other members had committed every
-    /// entry of the pending write an election timeout ago. Then their disks are faster, whatever the size of the write.
-    /// Committing only some of those entries proves nothing, because members group their records differently.
+    /// Whether this leader's disk has not answered for an election timeout, and every entry of the pending disk write
+    /// was already committed an election timeout ago. Then the other members' disks are faster, whatever the size of
+    /// the write. If only some of those entries were committed, that proves nothing, because members group their
+    /// records into writes differently.
     fn is_disk_lagging(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A proposal that was reassigned from its delegate is accepted a second time. That acceptance waits for the

@@ -4,23 +4,23 @@
 //! before `Accepted` is sent. Each member's acceptance counts once for one (view, index, digest): an acceptance of
 //! another view, index or batch is a vote for something else. The batch is retransmitted to members that have not
 //! answered. A repeated `Accept` is answered again but not stored again. The leader sends before its own disk has
-//! synced. Its own acceptance, like every other, counts only once it is durable; if the leader crashes before that, its
-//! view is never led again.
+//! synced. The leader's own acceptance, like every other, counts only once it is durable. If the leader crashes before
+//! that, its view is never led again.
 //!
 //! # Large batches
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
 //! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
-//! accepts it, exactly as if it had been sent: the digest identifies the batch everywhere in this protocol. Any other
-//! member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of the batch, so the
-//! batch is sent again only if it was lost.
+//! accepts it, exactly as if the batch itself had been sent: the digest identifies the batch everywhere in this
+//! protocol. Any other member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of
+//! the batch, so the batch is sent again only if it was lost.
 //!
 //! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
 //! retransmission with each heartbeat. Its answer to that retransmission opens its send window again. So the leader's
 //! queue for this follower stays short, and the follower can vote soon if it is needed. It fetches the batches that
 //! were chosen without it.
 //!
-//! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
-//! between them.
+//! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates, and how the leader
+//! picks one.
 
 use super::{
     Replica, Role,
@@ -56,7 +56,7 @@ const INFLIGHT_BYTES_MAX: u64 = 32 << 20;
 pub(super) struct Inflights {
     /// The send window identifies each batch in flight by its index.
     pub(super) window: SendWindow,
-    /// When the follower last got a digest instead of a batch.
+    /// When the follower, while it was being skipped, was last sent a retransmission.
     retransmitted: Time,
 }
 
@@ -83,8 +83,8 @@ impl Accept {
         PeerMessage::Accept { view, index, batch, commit_index, coordinator }
     }
 
-    /// The message to retransmit to receivers that may already have the batch. `attempt` is the number of
-    /// retransmissions.
+    /// The message to retransmit to receivers that may already have the batch. `attempt` is how often the proposal
+    /// has been retransmitted; 0 if this message takes the place of the first `Accept`.
     pub(super) fn retransmission(self, attempt: u32) -> PeerMessage {
         if !self.batch.is_large() {
             return self.message();
@@ -116,7 +116,7 @@ impl Replica {
     }
 
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
-    /// the follower that forwarded its commands.
+    /// the follower that forwarded the batch's commands.
     pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
         let commit_index = self.proposal_commit_index();
         let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
@@ -164,7 +164,8 @@ impl Replica {
             });
             let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();
             let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
-            // A follower that waits for a snapshot cannot execute batches yet, so leave the link to the snapshot.
+            // A follower that waits for a snapshot cannot execute batches yet, so keep its link free for the
+            // snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
                 window.send(now, index.0, batch.bytes().len() as u64);
@@ -384,8 +385,8 @@ impl Replica {
         self.adopt_view(turn, view, Some(view.node));
     }
 
-    /// Joins `view`, which is not below the promise. Only messages from the leader itself count as a liveness signal;
-    /// messages from its delegates do not.
+    /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
+    /// alive; messages from its delegates do not.
     pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if from == view.node || view > self.promised {
             self.follow_leader(turn, view);
@@ -399,8 +400,8 @@ impl Replica {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(diverged) if coordinator == self.me => return self.stop_on_divergence(diverged),
-            // A peer's proposal is not a commit, so it may contradict the log. Then a later view has overtaken its
-            // sender, and this replica has fetched the batch that the later view committed.
+            // A peer's proposal is not a commit, so it may contradict the log. In that case a later view has overtaken
+            // the peer, and this replica has fetched the batch that the later view committed.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {

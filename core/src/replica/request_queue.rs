@@ -1,9 +1,9 @@
 //! The leader's requests: it cuts batches from its [backlog](super::admission), and routes the results back.
 //!
-//! Requests queue up during one iteration of the driver's loop, and while the window or the send window is full. They
-//! also queue while the last batch is being synced to the leader's own disk: proposing them earlier would not make them
-//! durable any sooner. Finally, they wait for the adaptive batching delay ([`BatchDelay`]). So batches grow with the
-//! load, and an idle leader proposes at once.
+//! Requests queue up during one iteration of the driver's loop, and while the window of indexes or the send window of
+//! bytes is full. They also queue while the last batch is being synced to the leader's own disk: proposing them earlier
+//! would not make them durable any sooner. Finally, they wait for the adaptive batching delay ([`BatchDelay`]). So
+//! batches grow with the load, and an idle leader proposes at once.
 //!
 //! A batch stays in the send window until it is executed and durable here. So the send window adapts to whichever is
 //! slowest: the quorum, the processor or this disk.
@@ -60,9 +60,10 @@ pub(super) struct RequestQueue {
     batch_delay: BatchDelay,
 }
 
-/// Throttles proposals for a lagging learner. Under overload the learner would stay behind for ever, because its link
-/// is no faster than the links that the load saturates. So the leader fills its send window, lets it drain, and pauses
-/// for twice as long as that took. That leaves enough bandwidth even if the learner shares its link with a follower.
+/// Throttles proposals so that a lagging learner can catch up. Without a throttle, overload would keep the learner
+/// behind for ever, because its link is no faster than the links that the load saturates. So the leader fills its send
+/// window, lets it drain, and pauses for twice as long as filling and draining took. The pause leaves enough bandwidth
+/// even if the learner shares its link with a follower.
 /// This method needs no estimate of the link's rate, which a throttled sender cannot measure.
 #[derive(Clone, Copy, Debug)]
 enum Throttle {
@@ -87,7 +88,8 @@ struct ProposedBatch {
 }
 
 impl ProposedBatch {
-    /// A report of the time that the commands spent in each phase, for a batch that was slow.
+    /// For a batch that was slow: a report of how long its commands waited in the queue, for the disk and for
+    /// consensus.
     #[cold]
     fn slow_note(&self, now: Time, batch: &Batch) -> Note {
         let durable = self.durable.unwrap_or(self.proposed);
@@ -178,7 +180,7 @@ impl RequestQueue {
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
-    /// Returns the batch, and its origin: the follower that forwarded it, if batches are separated by follower.
+    /// Returns the batch and, if each follower's commands get batches of their own, the follower that forwarded them.
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
@@ -232,7 +234,7 @@ impl RequestQueue {
         self.acknowledge(now);
     }
 
-    /// Removes the batches that are executed and durable from the send window.
+    /// Removes from the send window the batches that are both executed and durable.
     #[inline]
     fn acknowledge(&mut self, now: Time) {
         self.backlog.acknowledge(now, self.executed.min(self.durable).0);
@@ -285,7 +287,7 @@ impl RequestQueue {
     }
 
     /// The recipients of the results of the batch executed at `index`. If it is not the batch that this leader proposed
-    /// there, the recipients are refused: another leader's proposal won.
+    /// there, another leader's proposal won, and those who wait for this leader's batch are refused.
     pub(super) fn take_waiters(
         &mut self,
         turn: &mut Turn,

@@ -4,7 +4,7 @@
 //!   receiver                                   sender
 //!   Fetch (of compacted entries), Accept ...
 //!   or SnapshotAsk (its own state is lost) ──>
-//!                                          <── SnapshotOffer: identifies its newest snapshot by its seal
+//!                                          <── SnapshotOffer: identifies its newest snapshot by the `SnapshotSeal`
 //!   SnapshotAck (blocks below `next` are durable here: send block `next`) ──>
 //!                                          <── SnapshotChunk
 //!   ... and so on; then the receiver seals the snapshot and installs it
@@ -16,17 +16,17 @@
 //! and it keeps the log entries above the snapshot. A crash before that step leaves a file that is never read; after a
 //! later crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
-//! A snapshot does not contain its batches, so a leader cannot tell whether they are its own proposals. It stops
-//! leading before it learns anything from a snapshot (H1), and accepts a snapshot only after a proposal in that range
-//! has timed out. For a candidate, installing is one more way to learn the commit index. A member's promise omits
-//! what the member accepted up to its compaction point, so the candidate must learn every committed index up to that
-//! point (H6).
+//! A snapshot does not contain the batches that it covers, so a leader cannot tell whether they are the leader's own
+//! proposals. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a snapshot
+//! only after a proposal at a covered index has timed out. For a candidate, installing is one more way to learn the
+//! commit index. A member's promise omits what the member accepted up to its log's *base*, the last compacted index, so
+//! the candidate must learn every committed index up to that base (H6).
 //!
-//! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether it carries the
-//! committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an answer
-//! learns that the index is chosen. If the snapshot is damaged, the replica asks for one itself, which tells the leader
-//! that everything up to the base is chosen. The leader then runs phase 1 again, and learns which batches those are
-//! ([`super::choice`]). A replica that has lost its state never leads.
+//! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether the message carries
+//! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
+//! answer learns that the index is chosen. If the replica's snapshot is damaged, the replica itself asks for one. That
+//! request tells the leader that everything up to the base is chosen. The leader then runs phase 1 again, and learns
+//! which batches are chosen there ([`super::choice`]). A replica that has lost its state never leads.
 //!
 //! # Why it is live
 //! The receiver asks for one block at a time and retries the request until the block arrives. Any member that offers an
@@ -84,19 +84,19 @@ pub(super) struct Snapshots {
 struct Receiving {
     seal: SnapshotSeal,
     from: NodeId,
-    /// Number of blocks received.
+    /// The next block to receive, which is also the count of blocks received.
     next: u64,
     /// Whether the next block has been requested.
     is_requested: bool,
     /// When a block was last requested.
     requested_at: Time,
-    /// When a block last arrived.
+    /// When a block last arrived, or the sender's offer was accepted.
     at: Time,
-    /// Number of unanswered requests since then.
+    /// How many requests have been retried since `at`.
     stalls: u32,
 }
 
-/// An event of a snapshot transfer, for the node that restores the state.
+/// An event of a snapshot transfer. The replica passes it to its node, which restores the state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotEvent {
     /// Start building a new, separate state, and drop any that was started earlier.
@@ -317,8 +317,8 @@ impl Replica {
         }
         self.offer_snapshot(turn, from);
         if matches!(&self.role, Role::Leader(leader) if leader.is_stalled_up_to(above)) {
-            // The sender can no longer vote in that range, nor say which batches are committed there. After a new phase
-            // 1 this leader knows that the range is chosen, and needs no votes there.
+            // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
+            // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
             let promised = self.promised;
             self.higher_promise_seen(turn, promised);
         }
@@ -346,7 +346,7 @@ impl Replica {
         }
     }
 
-    /// Sends a block that the disk has read to the peer that waits for it. After a failed read the peer asks again.
+    /// The disk has read a block: sends it to the peer that waits for it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
         let is_requested = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
         let Some((to, _, _)) = self.snapshots.pending_block_reads.extract_if(.., is_requested).next() else { return };
@@ -355,7 +355,7 @@ impl Replica {
         }
     }
 
-    /// Records that a client needs a snapshot of at least this index.
+    /// Records that a snapshot is needed that covers at least the index `above`.
     pub fn request_snapshot(&mut self, above: Index) {
         self.snapshots.requested_index = self.snapshots.requested_index.max(above);
     }
@@ -386,14 +386,14 @@ impl Replica {
 
     fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index) -> bool {
         let interval = self.options.snapshot_interval;
-        // True if a multiple of the interval lies between the two indexes.
+        // True if a multiple of the interval lies above `newest` and at or below `applied`.
         let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0;
         let (growth, grown) =
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
         let by_growth = growth > 0 && grown >= growth.max(length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
-        // A backup does not postpone a snapshot that is due because the log is too long: a slow client must not
-        // cause the log to fill up.
+        // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
+        // client must not cause the log to fill up.
         let copying = self.is_recent(self.snapshots.client_served_at, now);
         let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
         let by_need = newest < self.snapshots.requested_index && self.snapshots.requested_index <= applied;

@@ -1,8 +1,8 @@
 //! The replica's timers: a table of deadlines, indexed by [`Timer`].
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same table, so a timer that is due always wakes the node. A new
-//! timer needs an entry here, and is set by the module that uses it. Proposals also depend on conditions other than
-//! time, so [`Replica::proposal_at`] computes their deadline.
+//! timer needs a variant of [`Timer`], and is set by the module that uses it. Proposals also depend on conditions
+//! other than time, so [`Replica::proposal_at`] computes their deadline.
 
 use super::{Replica, Role, turn::Turn};
 use crate::time::Time;
@@ -12,7 +12,7 @@ use core::ops::{Index, IndexMut};
 pub(super) enum Timer {
     /// Unanswered requests are retried.
     Retry,
-    /// A batch that went to a delegate, or only to a quorum, becomes late and is sent to other peers.
+    /// A batch that went to a delegate, or only to a quorum, is not chosen in time, and is sent to other peers.
     Overdue,
     /// The leader sends a heartbeat.
     Heartbeat,

@@ -7,9 +7,9 @@
 //!
 //! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A view is
 //! led only once, so the sender never again leads the view in the message, and a late or repeated `Transfer` deposes no
-//! leader of that view. It deposes a leader of a higher view only if that leader has no followers (H16). Liveness does
-//! not depend on the transfer: if the message is lost, or the remaining proposals take longer than an election timeout,
-//! the followers time out and elect another leader as usual.
+//! leader of that view. Such a message deposes a leader of a higher view only if that leader has no followers (H16).
+//! Liveness does not depend on the transfer: if the message is lost, or the remaining proposals take longer than an
+//! election timeout, the followers time out and elect another leader as usual.
 //!
 //! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
 //! resumes. That is safe because the leader has given up nothing by then: it asks the successor in the same step in
@@ -18,8 +18,8 @@
 //!
 //! A leader that has to move to a higher view meanwhile aborts the requested transfer, and reports that to the client.
 //!
-//! Leases that followers have granted would keep them from promising the successor's view ([`super::lease`]). A leader
-//! does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
+//! A follower that has granted a lease cannot promise the successor's view while that grant lasts ([`super::lease`]). A
+//! leader does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
 //! successor, `Released` tells all others. A member that misses the message waits until its grant expires.
 
 use super::{Replica, Role, turn::Turn};
@@ -46,8 +46,8 @@ pub(super) struct Handover {
 }
 
 impl Replica {
-    /// Starts a transfer because this node shuts down. Returns false if it does not lead, or no healthy member can take
-    /// over.
+    /// Starts a transfer because this node shuts down. Returns false if this node does not lead, or no healthy member
+    /// can take over.
     pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(to) = self.successors(turn.now).next().filter(|_| leader.is_window_open) else { return false };
@@ -116,8 +116,8 @@ impl Replica {
         }
     }
 
-    /// Advances a transfer while the node is not shutting down, such as one that a client requested. If the proposals
-    /// are not executed in time, this node resumes leading.
+    /// Advances a transfer whose cause is not a shutdown: a client's request, or the removal of this leader. If the
+    /// proposals are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
         if let Some(Handover { view, .. }) = self.handover {
@@ -162,8 +162,8 @@ impl Replica {
         }
     }
 
-    /// Completes the transfer once every proposal is executed and answered. Returns whether this node has nothing left
-    /// to do, because it has heard from another leader or the transfer has timed out.
+    /// Stops leading and asks the successor, once every proposal is executed and answered. Returns whether this node
+    /// has nothing left to do, because it has heard from another leader or the transfer has timed out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
         let Some(Handover { view, until, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role

@@ -1,6 +1,6 @@
-//! The context of one step, and the queue that holds messages back until the disk has synced.
+//! The context of one step of the node (a [`Turn`]), and the queue that holds messages back until the disk has synced.
 //!
-//! A message that promises durable state (a promise, an acceptance, a candidacy) becomes an [`Effect`] with the
+//! A message that vouches for durable state (a promise, an acceptance, a candidacy) becomes an [`Effect`] with the
 //! journal's current [`Ticket`]. It takes effect once *everything* handed to the journal before it is durable. A
 //! single ordered queue is stricter than necessary, but simple. A promise, for instance, waits for every acceptance
 //! journalled before it (H4).
@@ -55,7 +55,7 @@ impl Turn<'_> {
 /// An action that waits until the earlier journal records are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send a message that promises durable state.
+    /// Send a message that vouches for durable state.
     Send {
         to: NodeId,
         /// Boxed to keep `Effect` small, because acceptances are far more frequent.

@@ -14,7 +14,7 @@
 //!
 //! # Why it is live
 //! A member counts its leader as *missing* if it believes that the leader has failed. A pre-vote changes no state. It
-//! leads to a candidacy only if two conditions hold. First, the repliers that also count their leader as missing
+//! results in a candidacy only if two conditions hold. First, the repliers that also count their leader as missing
 //! contain a phase 1 quorum, so a partly connected node cannot depose a healthy leader. Second, the repliers as a whole
 //! contain a phase 2 quorum, so a node that could not commit anything does not become the leader.
 //!
@@ -43,13 +43,13 @@
 //! - A follower acts on it only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If it knows no
 //!   leader, an election timeout must have passed since its last promise, so that a running candidate is left alone.
 //! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
-//!   does not, unless that member too got a suggestion while the leader was silent. So even many clients cannot depose
-//!   a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random part of the
-//!   election timeout, or most of the whole timeout if clients try all members.
-//! - Only a follower acts on it, and it then stays a pre-candidate until it hears a leader or its own timer fires. So
-//!   each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
-//! - It does not touch the election timer and does not overrule a lease. Clients are still referred to the last known
-//!   leader, because a hint proves nothing.
+//!   does not count it so, unless that member too got a suggestion while the leader was silent. So even many clients
+//!   cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the random
+//!   part of the election timeout, or most of the whole timeout if clients try all members.
+//! - Only a follower acts on a suggestion, and then stays a pre-candidate until it hears a leader or its own timer
+//!   fires. So each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
+//! - A suggestion does not touch the election timer and does not overrule a lease. Clients are still referred to the
+//!   last known leader, because a suggestion proves nothing.
 
 use super::{
     Replica, Role,
@@ -78,8 +78,8 @@ use core::mem;
 
 /// Maximum number of entries in one chunk of a promise.
 pub(super) const CHUNK_ENTRIES: usize = 128;
-/// Maximum payload bytes in one chunk. For further batches, and for all large ones, only the digest is sent, because
-/// a promise is retransmitted on a timer.
+/// Once a chunk has this many payload bytes, further batches are sent only as digests, as large batches always are.
+/// Chunks must stay small because a promise is retransmitted on a timer.
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// The timeout of a candidacy doubles up to this many times.
@@ -106,10 +106,10 @@ pub(super) struct PreCandidate {
 pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// The time since which a batch of that view has been waiting uncommitted at that index. If there is no such batch,
-    /// this is the time of the last heartbeat.
+    /// Since when a batch of the view in `next` has been waiting uncommitted at the index in `next`. If there is no
+    /// such batch, this is the time of the last heartbeat.
     since: Time,
-    /// Whether this follower has stopped renewing the leader's lease.
+    /// Whether this follower has stopped acknowledging heartbeats, and so renewing the leader's lease.
     has_stopped_renewing: bool,
 }
 
@@ -166,8 +166,7 @@ impl Replica {
             // Skip one election: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
-        // With a stalled disk this node could not make its view durable. Without its state it could not execute
-        // anything.
+        // A candidate needs a working disk to make its view durable, and its state to execute anything.
         if !self.is_disk_stalled(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
@@ -220,7 +219,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if self.followed_leader == Some(from) {
-            // The sender no longer leads, so its bulk data no longer counts as contact.
+            // The sender no longer leads, so its bulk data no longer shows that this node has a live leader.
             self.bulk_contact_until = Time::ZERO;
         }
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
@@ -236,7 +235,7 @@ impl Replica {
     pub(super) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
         let next = (self.promised, self.log.commit_index().next());
         let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
-        // A member whose own disk stalls could not support another leader.
+        // A member whose own disk stalls never gives up its leader, because it cannot support another one.
         if next != self.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
             self.progress = LeaderProgress { next, since: turn.now, has_stopped_renewing: false };
         }
@@ -462,9 +461,9 @@ impl Replica {
         self.heartbeat_due(turn);
     }
 
-    /// Proposes more of the recovered range, within the window. So a leader that proposes index j knows everything up
-    /// to j - W, where W is the window size. With implicit commit, an `Accept` of j even implies that all those indexes
-    /// are committed (H9).
+    /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
+    /// every batch up to j - W. With implicit commit, an `Accept` of j even tells its receiver that all indexes up to
+    /// j - W are committed (H9).
     pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         // Takes the plan out, so that a nested call of this function does nothing.
@@ -508,8 +507,8 @@ impl Replica {
             && view > self.promised
             && self.has_followers(leader, turn.now)
         {
-            // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. A
-            // promise would depose a healthy leader.
+            // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
+            // this leader promised, it would depose itself although it is healthy.
             return self.higher_promise_seen(turn, view);
         }
         self.adopt_view(turn, view, None);
@@ -576,7 +575,7 @@ impl Replica {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
         let renewed_recently = self.renewed_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        // With a stalled disk the leader cannot make a new view durable, and would only lose the current one.
+        // With a stalled disk the leader cannot make a new view durable. If it tried, it would only lose its view.
         if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.is_disk_stalled(turn) || !self.may_vote()
         {
             return turn.ignore(Ignored::Duplicate);

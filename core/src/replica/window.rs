@@ -28,17 +28,17 @@ pub struct Slot {
     pub copies: ResentCopies,
 }
 
-/// The members that were sent a large batch after answering `Missing`. Each is stored with the number of
-/// retransmissions that had happened when its copy was sent.
+/// The members that were sent a copy of a large batch after answering `Missing`. Each is stored with the value that
+/// [`Slot::resent`] had when that copy was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResentCopies(Vec<(NodeId, u32)>);
 
 impl ResentCopies {
-    /// Whether to send the batch to `peer`, which answered retransmission number `attempt` with `Missing`. Returns
-    /// false if a copy of the batch was sent after that retransmission, because the copy may still arrive. `resent` is
-    /// the number of retransmissions so far.
+    /// Whether to send the batch to `peer`, which answered the `attempt`-th retransmission with `Missing`. Returns
+    /// false if a copy of the batch was sent after that retransmission, because the copy may still arrive. Otherwise
+    /// records the new copy. `resent` counts the retransmissions so far.
     pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
-        if self.0.iter().any(|(to, after)| *to == peer && attempt <= *after) {
+        if self.0.iter().any(|(to, resent_at_copy)| *to == peer && attempt <= *resent_at_copy) {
             return false;
         }
         self.0.retain(|(to, _)| *to != peer);
@@ -72,7 +72,7 @@ impl Window {
         self.base.plus(self.slots.len() as u64)
     }
 
-    /// The index of the last proposal, or the one before `base` if there is none.
+    /// The index of the last proposal, or the index before `base` if there is none.
     pub fn last(&self) -> Index {
         Index(self.next().0 - 1)
     }

@@ -37,8 +37,8 @@ impl<K: Ord + Clone, V> Capture<K, V> {
         Self { last_returned: None, originals: BTreeMap::new() }
     }
 
-    /// Must be called before `key` is inserted, changed or removed. `value` returns its current value, and is called at
-    /// most once for each key.
+    /// Must be called before `key` is inserted, changed or removed. Saves the key's original value if the capture still
+    /// needs it. `value` returns the key's current value, and is called at most once for each key.
     pub fn keep(&mut self, key: &K, value: impl FnOnce() -> Option<V>) {
         if self.last_returned.as_ref().is_none_or(|last_returned| key > last_returned)
             && !self.originals.contains_key(key)
@@ -60,7 +60,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
         let live = first_after(self.last_returned.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
         let (key, value) = match (live, self.originals.first_key_value()) {
             (None, None) => return Captured::End,
-            (Some((key, value)), kept) if kept.is_none_or(|(kept, _)| key < kept) => {
+            (Some((key, value)), original) if original.is_none_or(|(original_key, _)| key < original_key) => {
                 take(key, value);
                 self.last_returned = Some(key.clone());
                 return Captured::Taken;

@@ -46,14 +46,14 @@ pub const PREFETCH_MAX: usize = 32;
 /// of this size without an allocation.
 pub const BRIEF_REPLY_MAX: usize = 38;
 
-/// The position, time and caller of a request's execution. They are the same on every replica.
+/// The place in the log, the time and the caller of a request's execution. They are the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApplyContext<'a> {
     /// The index of the request's batch.
     pub index: Index,
     /// The request's position in the batch.
     pub position: u32,
-    /// Log time. It never goes back, and runs faster than real time only as far as the clocks drift.
+    /// Log time. It never goes back, and outruns real time by no more than the drift of the leaders' clocks.
     pub log_time: Time,
     /// The sender of the request. Write permissions are checked here, so that all replicas make the same decision.
     pub caller: CallerRef<'a>,
@@ -80,7 +80,7 @@ pub enum RequestError {
         /// The actual size in bytes.
         actual: u64,
     },
-    /// The request would make the state grow beyond this many bytes.
+    /// If executed, the request would make the state grow beyond `limit` bytes.
     Full { limit: u64 },
     /// An operator has raised an alarm that forbids the request.
     Alarm(AlarmKind),
@@ -125,7 +125,8 @@ pub fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(word_bytes(words).as_flattened())
 }
 
-/// The little-endian bytes of each integer. `words.map(u64::to_le_bytes)` would call a function for each of them.
+/// The little-endian bytes of each integer. This is a loop because `words.map(u64::to_le_bytes)` costs a function call
+/// for each integer.
 #[inline]
 pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
     let mut bytes = [[0; 8]; N];
@@ -135,7 +136,7 @@ pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
     bytes
 }
 
-/// Defines a trait or an `impl` block unchanged, and a constant with the number of its methods.
+/// Emits a trait or an `impl` block unchanged, together with a constant that says how many methods it has.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! count_methods {

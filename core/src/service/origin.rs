@@ -13,8 +13,8 @@ pub const RESTORE_GAP: u64 = 1 << 32;
 /// revisions or ids below 2^53, the limit for exact integers in JSON parsers.
 const PLAUSIBLE_MICROS: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
-/// The number at which revisions and ids start, derived from the clock. `None` if the clock is implausible, or is
-/// behind `highest`, the highest revision or id in the backup.
+/// The clock's reading in microseconds, as the number at which revisions and ids start. `None` if the reading is
+/// implausible, or is not above `highest`, the highest revision or id in the backup.
 pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
     Some(unix_ns / 1000).filter(|micros| PLAUSIBLE_MICROS.contains(micros) && *micros > highest)
 }
@@ -39,7 +39,8 @@ pub enum RestoredLeases {
 pub enum Origin {
     /// An empty state.
     Empty,
-    /// Restored from a backup whose highest revision or id is `highest`. No start entry has been executed yet.
+    /// Restored from a backup whose highest revision or id is `highest`. The *start entry*, the batch that starts the
+    /// restored cluster, has not been executed yet.
     Waiting { highest: u64 },
     /// Restored from a backup. Since the start entry at `index`, revisions and ids continue from `first`.
     Started { index: Index, first: u64 },
@@ -50,7 +51,7 @@ impl Origin {
         matches!(self, Origin::Waiting { .. })
     }
 
-    /// The `index` field of the session id for a session registered at log index `at`.
+    /// The `index` field in the id of a session registered at log index `at`. In a restored cluster the two differ.
     pub(crate) fn session_index(self, at: Index) -> Index {
         match self {
             Origin::Started { index, first } => Index(first + (at.0 - index.0)),

@@ -4,8 +4,8 @@
 //! ```text
 //! stream   part, part, part, ...                     cut into blocks of a fixed size
 //! part     a 4-byte length, then that many bytes
-//! first    the head: index, log time, the configuration at that index, and the next one if already logged; each with
-//!          its voting disks and their addresses, if a configuration change has specified them
+//! first    the head: index, log time, the configuration at that index, and the next configuration if it is already
+//!          logged; each with its voting disks and member addresses, if a configuration change has specified them
 //! then     sessions with their replies, then the service's own parts
 //! ```
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
@@ -27,8 +27,8 @@ use crate::{
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of keys visited in one step. Keys created after the snapshot started count too, because skipping
-/// them takes time.
+/// Maximum number of keys visited in one call of [`Snapshotter::block`]. Keys created after the snapshot started count
+/// too, because skipping them takes time.
 const KEYS_PER_STEP_MAX: usize = 1024;
 /// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
@@ -64,7 +64,7 @@ impl Head {
         }
     }
 
-    /// Reads a head, and its configurations.
+    /// Decodes a head. The configurations are moved out of it, joined with their details, and returned separately.
     fn read(part: &[u8]) -> Result<(Self, Vec<(Index, Change)>), SnapshotError> {
         let (mut head, rest) = postcard::take_from_bytes::<Self>(part).map_err(|_| SnapshotError)?;
         let configurations = core::mem::take(&mut head.configurations);
@@ -85,7 +85,7 @@ impl Head {
     }
 }
 
-/// The epoch of a configuration, its level, the disks that vote under it, and their addresses.
+/// The epoch of a configuration, its level, the disks that vote under it, and the addresses of its members.
 type ConfigurationDetails = (Epoch, u32, Vec<DiskNonce>, Vec<Addresses>);
 const GENESIS_DETAILS: ConfigurationDetails = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new());
 
@@ -148,7 +148,7 @@ impl Snapshotter {
             return None;
         }
         let result = consume(&self.stream[..length]);
-        // The buffer is reused for the next block. A new one would be reallocated several times.
+        // The buffer is reused for the next block, because a new buffer would be reallocated several times as it grows.
         self.stream.drain(..length);
         Some(result)
     }
@@ -197,7 +197,7 @@ impl<S: Service> Restorer<S> {
         Self { machine, genesis: None, history: None, stream: Vec::new() }
     }
 
-    /// The latest configuration of the cluster that took the snapshot, once the first part has been restored.
+    /// The latest configuration of the cluster that took the snapshot, once the head has been restored.
     pub fn configuration(&self) -> Option<&ConfigurationDraft> {
         self.history.as_ref().map(|history| history.latest().draft())
     }

@@ -48,8 +48,8 @@ impl Default for Encoder {
 
 impl Encoder {
     /// Encodes one frame. The chunks are valid until the next call. Fails if the message is over [`Framed::FRAME_MAX`].
-    /// The replica keeps peer messages below that limit, and the service keeps replies below it; a client's request may
-    /// have any size.
+    /// The replica keeps peer messages below that limit, and the service keeps replies below it. Only a client's
+    /// request can exceed it.
     pub fn encode<M: Framed>(&mut self, message: &M) -> Result<&[Bytes], FrameError> {
         self.encode_frame(message)?;
         Ok(self.finish_chunks())
@@ -79,7 +79,7 @@ impl Encoder {
         let mut payloads = Payloads::default();
         let header = message.to_header(&mut |payload| payloads.push(payload));
         let payload_len = payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()));
-        // Lengths in the header have 32 bits, so the total is checked before they are used.
+        // Lengths in the header have 32 bits, so the total payload length is checked before the header is encoded.
         Head::check_lengths::<M>(0, payload_len, M::FRAME_MAX)?;
 
         self.scratch.reserve(FRAME_RESERVE_BYTES);
@@ -106,8 +106,8 @@ impl Encoder {
             let rest = payloads.clone().map(|payload| &payload[..]);
             checksum(&iter::once(&self.scratch[HEAD_LEN..]).chain(rest).collect::<Vec<_>>())
         };
-        let bytes = Head { kind: M::KIND, header_len, payload_len, body_checksum }.encode();
-        self.scratch[..HEAD_LEN].copy_from_slice(&bytes);
+        let head_bytes = Head { kind: M::KIND, header_len, payload_len, body_checksum }.encode();
+        self.scratch[..HEAD_LEN].copy_from_slice(&head_bytes);
         payloads.for_each(|payload| self.append_payload(payload));
         Ok(())
     }

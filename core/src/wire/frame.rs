@@ -73,7 +73,7 @@ pub enum FrameError {
     PayloadTrailing { bytes: usize },
     /// A payload that must be a batch does not decode as one.
     Batch,
-    /// A piece of bulk data comes before `Hello`, or its head has an unknown flag or a length over the limit.
+    /// A piece of bulk data comes before `Hello`, or the piece's head has an unknown flag or a length over the limit.
     Piece,
     /// The input ends within the frame.
     Truncated,
@@ -176,7 +176,7 @@ impl Head {
         Ok(head)
     }
 
-    /// Checks header and payload area, given in one or several pieces.
+    /// Checks header and payload area, given as one or several slices.
     fn check_body(&self, pieces: &[&[u8]]) -> Result<(), FrameError> {
         if checksum(pieces) != self.body_checksum {
             return Err(FrameError::BodyChecksum);
@@ -230,7 +230,7 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 }
 
 /// Reassembles messages from the bytes of one link. It holds at most one unfinished frame, so its memory is bounded by
-/// the frame size limit. The driver decides how many decoded messages may be queued. It also keeps the bytes that
+/// the frame size limit. The driver decides how many decoded messages may be queued, and keeps the bytes that
 /// [`FrameReader::read`] does not consume.
 ///
 /// ```
@@ -247,10 +247,12 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 pub struct FrameReader<M> {
     limit: usize,
     head: [u8; HEAD_LEN],
+    /// Number of bytes of `head` received so far.
     head_len: usize,
     /// The head of the current frame, once it is complete and valid.
     current: Option<Head>,
-    /// The received part of a frame that arrives in several pieces. Both buffers are reused for the next frame.
+    /// The header and the payload area received so far, if a frame arrives in several reads. Both buffers are reused
+    /// for the next frame.
     header: Vec<u8>,
     payload: Vec<u8>,
     /// The first error. It is final, because the position in the byte stream is lost.
@@ -279,8 +281,8 @@ impl<M: Framed> FrameReader<M> {
         }
     }
 
-    /// Removes bytes from the front of `bytes` until a message is complete. Returns `None` once all are consumed. After
-    /// an error the link must be closed: every further call returns the same error. All links of a driver share
+    /// Removes bytes from the front of `bytes` until a message is complete. Returns `None` if the bytes run out first.
+    /// After an error the link must be closed: every further call returns the same error. All links of a driver share
     /// `payloads`.
     pub fn read(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
         if let Some(error) = self.error {
@@ -296,12 +298,12 @@ impl<M: Framed> FrameReader<M> {
         self.head_len + self.header.len() + self.payload.len()
     }
 
-    /// Allocated bytes of the two buffers.
+    /// Allocated bytes of the buffers for header and payload area.
     pub fn allocated_bytes(&self) -> usize {
         self.header.capacity() + self.payload.capacity()
     }
 
-    /// Starts reading a new frame. Most frames arrive in one piece and skip the buffers.
+    /// Starts reading a new frame. Most frames arrive whole, and bypass the buffers.
     fn read_new_frame(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD_LEN>() else {
             return self.read_buffered(bytes, payloads);

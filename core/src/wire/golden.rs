@@ -1,5 +1,5 @@
-//! Golden tests of the encoded bytes. If one changes, the format has changed: neighbouring versions could no longer
-//! communicate, and stored frames could not be read.
+//! Golden tests of the encoded bytes. If the bytes change, so has the format: neighbouring versions can then no longer
+//! communicate, and stored frames cannot be read.
 
 use super::{samples::*, *};
 use crate::message::PeerMessage;
@@ -126,6 +126,7 @@ fn state_message_encoding_is_stable() {
     check(&messages, &expected);
 }
 
+/// Whether the message is about snapshots or about diverged state.
 fn is_state_message(message: &PeerMessage) -> bool {
     matches!(
         message,

@@ -1,10 +1,11 @@
 //! A link between two members: control messages and bulk data share one stream, and control messages have priority.
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
-//! within a [send window](crate::send_window). So a heartbeat waits behind at most one send window of data, which takes
-//! about half the heartbeat interval. That holds no matter how many batches are queued and how large the network's
-//! buffers are.
+//! within a [send window](crate::send_window). So a heartbeat waits behind at most one send window of data. Sending
+//! that much takes about half the heartbeat interval. This bound holds no matter how many batches are queued and how
+//! large the network's buffers are.
 //!
+//! A piece has this layout:
 //! ```text
 //! byte  0     b6, in place of the first byte of a frame
 //!       1     flags: 1 acknowledge this piece, 2 more bulk data waits at the sender, 4 this is an ack
@@ -33,8 +34,8 @@ pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
 /// The maximum size of a piece, and the maximum bytes between two acks.
 const PIECE_MAX: usize = 64 << 10;
-/// The largest send window in bytes. If a link suddenly slows down, it has to carry this many bytes before the next
-/// heartbeat.
+/// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
+/// bytes.
 const WINDOW_MAX: u64 = 4 << 20;
 /// Maximum bytes in an outbox.
 pub const OUTBOX_MAX: usize = 64 << 20;
@@ -138,7 +139,7 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// Records that the peer has a backlog, so its acks wait behind its bulk data.
+    /// Records that the peer has a backlog, so the acks that it sends wait behind its own bulk data.
     pub fn on_peer_backlog(&mut self, now: Time) {
         self.window.share(now);
     }
@@ -146,8 +147,8 @@ impl<T: Clone> Outbox<T> {
     /// Handles an ack. Returns whether further bulk data is in flight, which the driver reports as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
     pub fn on_ack(&mut self, now: Time) -> bool {
-        if let Some(mark) = self.window.oldest() {
-            self.window.acknowledge(now, mark);
+        if let Some(oldest_flight) = self.window.oldest() {
+            self.window.acknowledge(now, oldest_flight);
         }
         self.queued_bytes > 0 || self.window.in_flight() > 0
     }
@@ -173,6 +174,7 @@ pub enum Received {
 pub struct LinkReader {
     control: FrameReader<PeerMessage>,
     bulk: FrameReader<PeerMessage>,
+    /// The head of the current piece. Its first `head_len` bytes have arrived.
     head: [u8; PIECE_HEAD_LEN],
     head_len: usize,
     /// Remaining bytes of the current piece.
@@ -189,13 +191,13 @@ impl LinkReader {
                 return Ok(None);
             } else if self.head_len == PIECE_HEAD_LEN {
                 let mut part = &bytes[..self.piece_bytes_left.min(bytes.len())];
-                let offered = part.len();
+                let offered_len = part.len();
                 let message = self.bulk.read(&mut part, payloads)?;
-                self.piece_bytes_left -= offered - part.len();
-                *bytes = &bytes[offered - part.len()..];
+                self.piece_bytes_left -= offered_len - part.len();
+                *bytes = &bytes[offered_len - part.len()..];
                 message.map(Received::Message)
             } else if self.head_len > 0 || self.control.buffered_bytes() == 0 && bytes[0] == PIECE_MAGIC {
-                self.read_head(bytes)?;
+                self.read_piece_head(bytes)?;
                 None
             } else {
                 self.control.read(bytes, payloads)?.map(Received::Message)
@@ -206,7 +208,7 @@ impl LinkReader {
         }
     }
 
-    fn read_head(&mut self, bytes: &mut &[u8]) -> Result<(), FrameError> {
+    fn read_piece_head(&mut self, bytes: &mut &[u8]) -> Result<(), FrameError> {
         let (part, rest) = bytes.split_at(bytes.len().min(PIECE_HEAD_LEN - self.head_len));
         self.head[self.head_len..][..part.len()].copy_from_slice(part);
         self.head_len += part.len();
@@ -241,9 +243,9 @@ mod tests {
     };
     use alloc::{vec, vec::Vec};
 
-    fn entries(bytes: usize) -> PeerMessage {
+    fn entries(payload_len: usize) -> PeerMessage {
         let mut batch = BatchBuilder::default();
-        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; bytes].into());
+        let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; payload_len].into());
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
         let entries = vec![(Index(1), batch.finish(Stamp::without_leader(Time::ZERO)))];
         PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_overtakes_ordered_bulk_frames() {
+    fn heartbeat_overtakes_bulk_frames_which_stay_in_order() {
         let heartbeat = PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1) };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
         for chunk_len in [1, 7, 1 << 20] {

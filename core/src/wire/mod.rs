@@ -1,6 +1,7 @@
 //! The wire format: it frames and encodes messages, without any I/O.
 //!
-//! A frame carries one message. All integers of its head are little-endian:
+//! A frame carries one message. It consists of a *head* of fixed size, a *header* with the message's fields, and a
+//! payload area. All integers of the head are little-endian:
 //!
 //! ```text
 //! byte  0      b5, so that other protocols, such as HTTP, are refused at the first byte
@@ -10,7 +11,7 @@
 //!       4..8   length of the header
 //!       8..12  length of the payload area
 //!      12..16  checksum of header and payload area: the low half of their 64-bit XXH3
-//!      16..20  the same checksum of the preceding 16 bytes
+//!      16..20  checksum of the preceding 16 bytes, computed in the same way
 //!      20..    header: the message in `postcard`, each payload replaced by its length
 //!              payload area: the payloads in the order of the message's fields
 //! ```
@@ -20,11 +21,11 @@
 //! receiver nothing. Payloads are never encoded and never copied again: received payloads are slices of one buffer, and
 //! sent payloads are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
 //!
-//! Every error closes the link. A receiver could skip a frame that it cannot decode, but versions are negotiated by
-//! `Hello`, so such a frame means a broken sender. New variants are only added at the end of a message enum.
+//! Every error closes the link. A frame that cannot be decoded is not skipped: versions are negotiated by `Hello`, so
+//! such a frame means a broken sender. New variants are only added at the end of a message enum.
 //!
 //! Deliberately left out: compression, encryption (a driver may run the link over TLS), and resynchronisation after
-//! damage (the link is reopened). Between members, frames with bulk data travel in pieces: see [`Outbox`].
+//! damage (the link is reopened instead). Between members, frames with bulk data travel in pieces: see [`Outbox`].
 
 mod encoder;
 mod frame;

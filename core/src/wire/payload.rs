@@ -18,15 +18,15 @@ pub trait Framed: Sized {
     const KIND: Kind;
     /// The default limit for one frame in bytes, including the head.
     const FRAME_MAX: usize;
-    /// The limit for a header in bytes, because a decoded header takes more memory than its encoded form.
+    /// The limit for a header in bytes. A header has its own limit because it takes more memory once it is decoded.
     const HEADER_MAX: usize;
     /// The message with a length in place of each payload.
     type Header: Serialize + DeserializeOwned;
 
-    /// Builds the header, and passes each payload to `payload` in order.
+    /// Builds the header, and passes each payload in order to the callback `payload`.
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header;
 
-    /// Builds the message. `payload` is called with each payload's length, and returns its bytes.
+    /// Builds the message. The callback `payload` is called with each payload's length, and returns its bytes.
     fn from_header(
         header: &Self::Header,
         payload: &mut dyn FnMut(usize) -> Result<Bytes, FrameError>,
@@ -97,7 +97,8 @@ impl Framed for ClientResponse {
     }
 }
 
-/// Passes `bytes` to `payload` and returns their length. The encoder refuses frames whose lengths exceed 32 bits.
+/// Passes `bytes` to the callback `payload`, and returns their length. A truncated length is never sent: the encoder
+/// refuses frames whose lengths exceed 32 bits.
 fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
     payload(bytes);
     Ok(bytes.len() as u32)

@@ -71,13 +71,13 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         genesis: u64::MAX,
         answer: true,
     };
-    let bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
+    let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
     let (request_id, commit_index) = ((incarnation, 77), Index(4));
     let accept =
         |batch| PeerMessage::Accept { view: VIEW, index: Index(5), batch, commit_index, coordinator: NodeId(2) };
-    let first = vec![
+    let first_messages = vec![
         PeerMessage::Hello(Box::new(hello)),
-        PeerMessage::Hello(Box::new(bootstrap)),
+        PeerMessage::Hello(Box::new(hello_before_bootstrap)),
         PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
         PeerMessage::PreVote { view: VIEW },
         PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, promised: View::ZERO },
@@ -104,14 +104,15 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         },
         PeerMessage::Entries { nonce: request_id, leading: None, entries: vec![] },
     ];
-    [first, remaining_peer_messages(request_id)].concat()
+    [first_messages, remaining_peer_messages(request_id)].concat()
 }
 
 fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
     let options = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
     let caller = Caller::from_address(([10, 0, 0, 7], 4100).into());
-    let forwarded = ForwardedChange { nonce: request_id, view: VIEW, caller, change: Box::new(change()), force: true };
+    let forwarded_change =
+        ForwardedChange { nonce: request_id, view: VIEW, caller, change: Box::new(change()), force: true };
     let probe = Probe { incarnation: request_id.0, sent: Time(1 << 40), chosen: index };
     vec![
         PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
@@ -146,7 +147,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Batches { batches: vec![(index, batch(2000))] },
         PeerMessage::Probe(probe),
         PeerMessage::ProbeAck(probe),
-        PeerMessage::ForwardChange(Box::new(forwarded)),
+        PeerMessage::ForwardChange(Box::new(forwarded_change)),
         PeerMessage::ChangeAnswer { nonce: request_id, refusal: Some("n2 does not answer".into()) },
     ]
 }

@@ -22,10 +22,10 @@ fn forge<M: Framed>(header: &[u8], payload: &[u8]) -> Bytes {
     Bytes::from([head.encode().as_slice(), header, payload].concat())
 }
 
-fn encode_head(kind: u8, header: u32, payload: u32) -> Vec<u8> {
+fn encode_head(kind: u8, header_len: u32, payload_len: u32) -> Vec<u8> {
     let mut head = vec![MAGIC, VERSION, kind, 0];
-    head.extend_from_slice(&header.to_le_bytes());
-    head.extend_from_slice(&payload.to_le_bytes());
+    head.extend_from_slice(&header_len.to_le_bytes());
+    head.extend_from_slice(&payload_len.to_le_bytes());
     head.extend_from_slice(&checksum(&[&[]]).to_le_bytes());
     head.extend_from_slice(&checksum(&[&head]).to_le_bytes());
     head
@@ -60,22 +60,22 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
         assert_eq!(encode(&decoded), bytes, "{message:?}");
         stream.extend_from_slice(&bytes);
     }
-    // Read the stream in parts of every size up to a few heads, then in parts that hold many frames.
+    // Read the stream in parts of every size up to a few times `HEAD_LEN`, then in parts that hold many frames.
     for part_len in (1..64).chain([1000, 5000, stream.len()]) {
         let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
-        let mut read = Vec::new();
+        let mut received = Vec::new();
         for mut bytes in stream.chunks(part_len) {
             while let Some(message) = reader.read(&mut bytes, &mut payloads).unwrap() {
-                read.push(message);
+                received.push(message);
             }
         }
         assert_eq!(reader.buffered_bytes(), 0);
-        assert_eq!(read, messages, "in parts of {part_len}");
+        assert_eq!(received, messages, "in parts of {part_len}");
     }
 }
 
-/// Checks that the samples include every variant: the next higher variant number must not decode. (All-zero bytes are a
-/// valid encoding of any field.) In the header, the variant follows `prefix`.
+/// Checks that the samples include every variant: the next higher variant number must not decode. It is followed by
+/// zeros, which are a valid encoding of any field. In the header, the variant number follows `prefix`.
 fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
@@ -105,7 +105,7 @@ fn messages_round_trip_with_any_fragmentation() {
     check_round_trip(&responses());
 }
 
-/// Applies every small corruption to each frame. Frames over 20 KB are skipped, as they would take too long.
+/// Applies every small corruption to each frame. Frames over 20 KB are skipped, because testing them takes too long.
 fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);
@@ -216,8 +216,8 @@ fn each_invalid_head_has_its_own_error() {
     check(&encode_head(1, 1, 100 << 20), FrameError::TooLarge { limit, actual: (100 << 20) + 21 });
     check(&encode_head(1, 1, u32::MAX), FrameError::TooLarge { limit, actual: u64::from(u32::MAX) + 21 });
     check(&encode_head(1, u32::MAX, u32::MAX), FrameError::TooLarge { limit, actual: 2 * u64::from(u32::MAX) + 20 });
-    let header = (1 << 20) + 1;
-    check(&encode_head(1, header, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header) });
+    let header_len = (1 << 20) + 1;
+    check(&encode_head(1, header_len, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header_len) });
     check(&encode_head(1, 0, 0), FrameError::Header(Kind::Peer));
     check(&forge::<PeerMessage>(&[200], &[]), FrameError::Header(Kind::Peer));
     let mut corrupt = forge::<PeerMessage>(&[200], &[]).to_vec();
@@ -234,10 +234,10 @@ fn oversized_frame_is_rejected_by_reader_and_encoder() {
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });
 
     let mut encoder = Encoder::default();
-    let read =
+    let read_request =
         |length| ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; length]) });
     let limit = ClientRequest::FRAME_MAX;
-    let error = encoder.encode(&read(limit)).unwrap_err();
+    let error = encoder.encode(&read_request(limit)).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: limit as u64, actual: limit as u64 + 20 });
     let entries = (0..300_000).map(|index| (Index(index), Batch::noop())).collect();
     let entries = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
@@ -275,7 +275,7 @@ fn unicast_and_broadcast_encodings_are_equal() {
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; length]) },
         );
         let bytes = match encoder.encode_for_one(&request).unwrap() {
-            Encoded::Contiguous(piece) => piece.to_vec(),
+            Encoded::Contiguous(slice) => slice.to_vec(),
             Encoded::Chunks(chunks) => chunks.concat(),
         };
         assert_eq!(bytes, encode(&request), "{length} bytes, with no leftovers from earlier frames");

@@ -1,7 +1,7 @@
 //! Reduces a snapshot to the current state, which is all that a restore uses.
 //!
-//! A snapshot also contains the store's history and the cached replies of sessions. They may be far larger than the
-//! state, and hold values that were deleted on purpose.
+//! A snapshot also contains the store's history and the cached replies of sessions. Both may be far larger than the
+//! state, and may hold values that were deleted on purpose.
 
 use crate::store;
 use alloc::vec::Vec;
@@ -13,8 +13,9 @@ use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classi
 pub struct BackupFilter {
     /// Received bytes that do not form a whole part yet.
     stream: Vec<u8>,
+    /// Whether the snapshot's first part, its head, has been consumed.
     has_head: bool,
-    /// Whether the service is the store. Known from its first part.
+    /// Whether the service is the store. Known from the service's first part.
     is_store: Option<bool>,
 }
 

@@ -19,12 +19,12 @@
 //!
 //! # Data model
 //! Every request that changes a key gets the next global *revision*, and all its changes carry it. An empty store is at
-//! revision 1. A request changes each key at most once, unless it has [`Operation::AllowRewrites`], and either all of
-//! it takes effect or nothing. For each key the store keeps its value, the revisions at which it was *created* and last
-//! *modified*, its *version* (the number of writes since it was created), and its lease. This is the data model of etcd
-//! v3.
+//! revision 1. A request changes each key at most once, unless the request has [`Operation::AllowRewrites`]. A request
+//! takes effect entirely or not at all. For each key the store keeps its value, the revisions at which it was *created*
+//! and last *modified*, its *version* (the number of writes since it was created), and its lease. This is the data
+//! model of etcd v3.
 //!
-//! There are two kinds of limits. [`Limits`] may differ between nodes, and only the proposing node applies them. All
+//! There are two kinds of limits. [`Limits`] may differ between nodes, and only the proposing node enforces them. All
 //! others are part of the replicated behaviour: if one member had a different [`REPLY_MAX`], replicas would diverge.
 #![no_std]
 #![forbid(unsafe_code)]

@@ -28,10 +28,10 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
 }
 
-/// Whether a full reply cut any of these operations' ranges short, before the range reached its own limit.
+/// Whether the reply's size limit cut any of these operations' ranges short, before the range reached its own limit.
 /// This happens only in read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
-    operations.into_iter().flatten().zip(outcomes).any(|pair| match pair {
+    operations.into_iter().flatten().zip(outcomes).any(|operation_and_outcome| match operation_and_outcome {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),
         (Operation::If { then, otherwise, .. }, OperationReply::Branch { succeeded, outcomes }) => {
             is_truncated(if *succeeded { then } else { otherwise }, outcomes)

@@ -1,8 +1,8 @@
 //! The store's replies, and their encoding.
 //!
 //! ```text
-//! reply    00  outcome*                                        one for each operation, in their order
-//!          01  error                                         the request was refused and changed nothing
+//! reply    00  outcome*                                        one for each operation, in request order
+//!          01  error                                           the request was refused and changed nothing
 //!          02  done u8  succeeded u8                           brief form of either of the above
 //! outcome  01  count u64  entry*  more u8  next                range
 //!          02  entry*                                          put; the previous entry, if it was asked for
@@ -17,7 +17,7 @@
 //!          0b                                                  done, without a result
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
-//! A list is prefixed with its length in bytes (u32).
+//! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
 use super::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
@@ -29,8 +29,8 @@ pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_KEYS_MAX: usize = 100_000;
 /// Maximum bytes of watch events that the deletions of one revision may cause. The events of writes are bounded
-/// by the length of their request. So a watch without previous entries gets each revision in one message.
-/// The size of previous entries is unbounded, so a watch that includes them may get a revision in several messages.
+/// by the length of their request. Together, the two bounds let a watch get each revision in one message, unless it
+/// asks for previous entries: their size is unbounded, so such a watch may get a revision in several messages.
 pub(super) const DELETION_EVENT_BYTES_MAX: usize = 16 << 20;
 
 /// The revisions, version and lease of a key.
@@ -38,9 +38,9 @@ pub(super) const DELETION_EVENT_BYTES_MAX: usize = 16 << 20;
 pub struct Metadata {
     /// The revision at which the key was created.
     pub created: Revision,
-    /// The revision of its last write.
+    /// The revision of the key's last write.
     pub modified: Revision,
-    /// Number of writes since it was created.
+    /// Number of writes of the key, counting the one that created it.
     pub version: u64,
     /// The key's lease, or [`LeaseId::NONE`]. The key is deleted when the lease ends.
     pub lease: LeaseId,
@@ -113,7 +113,7 @@ pub enum OperationReply<'a> {
         lease: LeaseId,
         ttl: Span,
     },
-    /// Leases refreshed: the time to live of each, or 0 if it does not exist.
+    /// Refresh: the time to live of each lease, or 0 for a lease that does not exist.
     Refreshed(List<'a, Span>),
     Lease {
         lease: LeaseId,
@@ -127,14 +127,14 @@ pub enum OperationReply<'a> {
         /// Whether more leases follow these.
         more: bool,
     },
-    /// An operation without a result, such as a revocation, a compaction or raising the revision.
+    /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
 }
 
 /// Keys that were found or deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Found<'a> {
-    /// The number of keys. Also set for a count-only range.
+    /// The number of keys that were found or deleted. It is set even if no pairs were asked for.
     pub count: u64,
     pub pairs: List<'a, Pair<'a>>,
     /// Whether more keys remain, because the range's limit or the reply's size limit was reached.
@@ -157,7 +157,7 @@ pub enum Reply<'a> {
     Outcomes(Vec<OperationReply<'a>>),
     /// The whole request was refused, and changed nothing.
     Refused(ExecutionError),
-    /// The reply to a retry. The first reply was lost, and was too long for the session to cache.
+    /// The reply to a retry, if the original reply was lost and was too long for the session to cache.
     Brief(BriefReply),
 }
 
@@ -166,7 +166,8 @@ pub enum Reply<'a> {
 pub enum BriefReply {
     /// The request was refused and changed nothing. The reason is lost.
     Refused,
-    /// The request was executed, at the revision of this answer. Its results are lost, except for `succeeded`.
+    /// The request was executed, at the revision that comes with this reply. Its results are lost, except for
+    /// `succeeded`.
     Done {
         /// Whether the conditions of all top-level transactions held. Nested transactions do not count.
         succeeded: bool,
@@ -190,9 +191,9 @@ pub enum ExecutionError {
     LeaseNotFound(LeaseId),
     /// A lease with this id already exists.
     LeaseExists(LeaseId),
-    /// The revision is compacted. Contains the oldest available revision.
+    /// The requested revision is compacted. Contains the oldest available revision.
     Compacted(Revision),
-    /// The revision is in the future. Contains the current revision.
+    /// The requested revision is in the future. Contains the current revision.
     FutureRevision(Revision),
     /// The request visits too many keys, its result does not fit into a reply, or it deletes more than fits into one
     /// message of a watch.
@@ -336,16 +337,16 @@ pub(super) fn write_brief_reply(reply: &[u8], brief: &mut Vec<u8>) {
     brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(succeeded)]);
 }
 
-/// Decodes outcomes up to the end of the bytes. `depth` is the number of further nesting levels allowed for branches.
-fn decode_outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<OperationReply<'a>>> {
+/// Decodes outcomes up to the end of the bytes. Branches may be nested `depth_left` more levels deep.
+fn decode_outcomes<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Vec<OperationReply<'a>>> {
     let mut outcomes = Vec::new();
     while !from.is_empty() {
-        outcomes.push(decode_outcome(from, depth)?);
+        outcomes.push(decode_outcome(from, depth_left)?);
     }
     Some(outcomes)
 }
 
-fn decode_outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationReply<'a>> {
+fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<OperationReply<'a>> {
     Some(match from.u8()? {
         FOUND => OperationReply::Found(decode_found(from)?),
         WRITTEN => OperationReply::Written { previous: decode_list(from)?.items().next() },
@@ -354,7 +355,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationRe
         CREATED_KEY => OperationReply::CreatedKey(from.bytes()?),
         BRANCH => OperationReply::Branch {
             succeeded: from.flag()?,
-            outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
+            outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth_left.checked_sub(1)?)?,
         },
         GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
         REFRESHED => OperationReply::Refreshed(decode_list(from)?),
@@ -381,9 +382,9 @@ fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
 /// Writes the reply to one request.
 pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
-    /// Where the reply starts.
+    /// The offset in `out` at which the reply starts.
     start: usize,
-    /// Bytes left for entries.
+    /// Bytes that remain of [`REPLY_MAX`].
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
@@ -498,7 +499,7 @@ impl<'a> Writer<'a> {
         self.out[more_offset] = u8::from(leases.next().is_some());
     }
 
-    /// Starts a list of keys that were found, or deleted.
+    /// Starts the outcome of a deletion if `deleted` is set, and of a range otherwise.
     pub fn pairs(&mut self, deleted: bool) -> PairsWriter<'_, 'a> {
         self.out.push(if deleted { DELETED } else { FOUND });
         let start = self.out.len();

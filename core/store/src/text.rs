@@ -6,7 +6,7 @@
 //! update user '{"name": "Ada"}'
 //! ```
 //! A line contains commands, separated by a semicolon and a space. They form one atomic request, and their results are
-//! joined in the same way. If any command is malformed, none of the line is executed.
+//! joined by the same separator. If any command is malformed, nothing in the line is executed.
 //!
 //! # Transactions
 //! ```text
@@ -19,19 +19,19 @@
 //! field      value | version | created | modified | lease
 //! relation   = | != | < | >
 //! ```
-//! A condition on a prefix must hold for every key that begins with it. A missing key has no value, and all its numbers
-//! are 0. All conditions are evaluated before anything is written. `if` extends to `end`, or else to the end of the
-//! line. Its branches may contain nested transactions, and `else` belongs to the nearest `if`.
+//! A condition on a prefix must hold for every key that begins with it. A missing key has no value, and its other
+//! fields are 0. All conditions are evaluated before anything is written. `if` extends to `end`, or without one to the
+//! end of the line. Its branches may contain nested transactions, and `else` belongs to the nearest `if`.
 //!
 //! # Words
 //! Words are separated by spaces. A word that starts with a quote ends with the next quote of the same kind, and may
-//! contain any character. Within double quotes, a backslash escapes a quote or a backslash. Within single quotes it has
-//! no special meaning. Quotes inside a word that starts with another character belong to the word, so `{"name":"Ada"}`
-//! needs no quotes around it.
+//! contain any character. Within double quotes, a backslash escapes a quote or a backslash. Within single quotes a
+//! backslash has no special meaning. In a word that does not start with a quote, quotes are ordinary characters, so
+//! `{"name":"Ada"}` needs no quotes around it.
 //!
-//! A typing error must not become data. So some words are accepted only in quotes: the empty word, words that end with
-//! a semicolon, words with invisible characters, such as a tab or a carriage return, and, within a transaction, `else`
-//! and `end`.
+//! A typing error must not become data. So some words are accepted only in quotes: the empty word; words that end with
+//! a semicolon; words with invisible characters, such as a tab or a carriage return; and `else` and `end` within a
+//! transaction.
 //!
 //! Options, such as `--prefix`, are the same as in the corresponding `ios` commands. In quotes they are data.
 //! `set` is an alias of `put`, `del` and `rm` are aliases of `delete`, and `list` is an alias of `ls`.
@@ -73,7 +73,7 @@ pub struct Page {
     pub next: Bytes,
 }
 
-/// Parses a line into a request, and also returns whether the request is read-only. The line end is optional.
+/// Parses a line into a request, and also returns whether the request is read-only. A final line break is optional.
 pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line);
@@ -91,7 +91,7 @@ pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Splits a line with one command into words, by the quoting rules above. Used for commands that are not store
+/// Splits a line with one command into words, by this module's quoting rules. Used for commands that are not store
 /// requests.
 pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     parser::words(line)

@@ -3,7 +3,7 @@
 //! ```text
 //! watch   keys  flags u8                                  1: previous entries, 2: no writes, 4: no deletions, 8: stale
 //! events  event*                                          in the order of their revisions
-//! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
+//! event   revision u64  entry  deleted u8  entry*         the list holds the previous entry, if any
 //! ```
 //! A watch is a position in the history, not a queue: a member asks the store for the events starting at a revision,
 //! and also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs
@@ -27,7 +27,7 @@ pub(super) fn deletion_bytes(key: &[u8]) -> usize {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watch<'a> {
     pub keys: Keys<'a>,
-    /// Return the entry as it was before each change.
+    /// With each change, also return the entry as it was before.
     pub previous: bool,
     /// Leave out writes.
     pub no_puts: bool,
@@ -80,7 +80,7 @@ impl<'a> Codec<'a> for Watch<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event<'a> {
     pub revision: Revision,
-    /// The key after the change. If it was deleted, it has no value, and only `modified` is set.
+    /// The entry after the change. For a deletion it has no value, and of its metadata only `modified` is set.
     pub pair: Pair<'a>,
     pub deleted: bool,
     pub previous: Option<Pair<'a>>,

@@ -1,4 +1,5 @@
-//! The caller of a request reaches the service on every member: even when it is forwarded, or after a restart.
+//! The service on every member learns who sent a request, even if the request is forwarded, or replayed after a
+//! restart.
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -113,11 +114,11 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
 
 #[test]
 fn client_cannot_claim_user_or_address() {
-    let mut connection = Caller::from_address("192.0.2.1:9".parse().unwrap());
+    let mut connection_caller = Caller::from_address("192.0.2.1:9".parse().unwrap());
     for claimed in [ada(), Caller::ANONYMOUS] {
         let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();
         let mut request: ClientRequest = decode_frame(&frame.into()).unwrap();
-        request.set_caller(&mut connection);
+        request.set_caller(&mut connection_caller);
         assert_eq!(request.caller.to_string(), "192.0.2.1:9 (ios)");
     }
 }

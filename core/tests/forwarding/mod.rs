@@ -41,7 +41,7 @@ impl Service for LongReplyService {
     }
 }
 
-/// The refusals that the client gets. The second write must never be executed.
+/// Collects the refusals that the client gets, and panics if the second write is executed.
 struct Refusals(Vec<Refusal>);
 
 impl StepObserver for Refusals {

@@ -56,7 +56,7 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Formats a directory with the state of the backup.
+/// Formats the disk of member `id` with the state of the backup.
 pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
         return Err(format!("{id} is up"));

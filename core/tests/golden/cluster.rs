@@ -14,8 +14,9 @@ use std::{
     ops::{Deref, DerefMut},
 };
 
-/// The connection of the script's only client. With `client=local` the client is inside a node's own process.
+/// The connection of the script's only client.
 const CLIENT: ConnectionId = ConnectionId(1);
+/// Replaces `CLIENT` with `client=local`, where the client is inside a node's own process.
 const LOCAL_CLIENT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 
 /// The state of a script.
@@ -43,12 +44,12 @@ impl DerefMut for Cluster {
     }
 }
 
-/// The outputs of the nodes as text, and the state derived from those outputs for the client and the checks.
+/// The outputs of the nodes as text, and what the script's client and the checks have learned from those outputs.
 #[derive(Default)]
 pub struct Transcript {
     pub ledger: Ledger,
     shows_hellos: bool,
-    /// Whether sent messages are hidden, because they are delivered at once.
+    /// Whether sent messages are left out of the transcript. Set during commands that deliver them at once.
     pub hide_sends: bool,
     pub session: Option<SessionId>,
     pub sequence: u64,
@@ -125,7 +126,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Takes the output since the last call.
+    /// Takes the transcript's lines that were added since the last call.
     pub fn take_lines(&mut self) -> Vec<String> {
         std::mem::take(&mut self.observer.lines)
     }
@@ -134,7 +135,7 @@ impl Cluster {
         self.observer.lines.push(line);
     }
 
-    /// The first violated invariant, if there is one.
+    /// Fails with the first violation of an invariant since the last call, if there is one.
     pub fn check_invariants(&mut self) -> Result<(), String> {
         self.observer.violation.take().map_or(Ok(()), Err)
     }
@@ -190,7 +191,8 @@ impl Cluster {
         self.ram.step(id, input(self.client));
     }
 
-    /// Completes the oldest operation of a script-controlled disk. Returns false if no operation was in progress.
+    /// Completes the oldest pending operation of a disk in `manual` mode, with the error `failure` if that is given.
+    /// Returns false if no operation was pending.
     pub fn sync(&mut self, id: NodeId, failure: Option<DiskError>) -> bool {
         let Ok(member) = self.member(id) else { return false };
         let completion = match failure {
@@ -223,7 +225,7 @@ impl StepObserver for Transcript {
                     let lost = if lost.is_empty() { String::new() } else { format!("  (lost: {lost})") };
                     self.lines.push(format!("{id} {text}{lost}"));
                 }
-                Output::Reply { response, .. } => self.reply(id, response),
+                Output::Reply { response, .. } => self.record_reply(id, response),
                 Output::Disk { .. } if step.is_disk_paused => self.lines.push(format!("{id} disk {text}")),
                 Output::Disk { .. } => {}
                 Output::Close { .. } | Output::Fence(_) | Output::Stopped => self.lines.push(format!("{id} {text}")),
@@ -233,11 +235,11 @@ impl StepObserver for Transcript {
 }
 
 impl Transcript {
-    fn reply(&mut self, id: NodeId, response: &ClientResponse) {
+    fn record_reply(&mut self, id: NodeId, response: &ClientResponse) {
         if let ClientResponse::Registered { session, .. } = response {
             (self.session, self.sequence) = (Some(*session), 0);
         }
-        let text = |key: RequestKey, payload: &[u8]| {
+        let payload_text = |key: RequestKey, payload: &[u8]| {
             let (Ok(text) | Err(text)) = iosdb_store::text::format_reply(&self.requests[&key], payload);
             String::from_utf8_lossy(&text).into_owned()
         };
@@ -245,11 +247,11 @@ impl Transcript {
             ClientResponse::Written { session, sequence, revision, payload } => {
                 format!(
                     "Written session={session} sequence={sequence} revision={revision}: {}",
-                    text(RequestKey::Write(*session, *sequence), payload)
+                    payload_text(RequestKey::Write(*session, *sequence), payload)
                 )
             }
             ClientResponse::Read { tag, revision, payload } => {
-                format!("Read tag={tag} revision={revision}: {}", text(RequestKey::Tag(*tag), payload))
+                format!("Read tag={tag} revision={revision}: {}", payload_text(RequestKey::Tag(*tag), payload))
             }
             other => other.to_string(),
         };

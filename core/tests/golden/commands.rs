@@ -1,4 +1,5 @@
-//! The commands of the script language.
+//! The commands of the script language. Where a row has several commands, separated by `|`, their effects are listed in
+//! the same order.
 //!
 //! ```text
 //! cluster nodes=3 quorum=majority window=4 ...   opens, connects and bootstraps a cluster without output;
@@ -7,28 +8,28 @@
 //! quietly COMMAND                                runs a command without output
 //! elect n0                                       n0 becomes the leader, while all other timers are paused
 //! register n0 | keep-alive n0 | close n0         opens | refreshes | closes the client's session
-//! put n0 k v | delete n0 k | cas n0 k old new    a write; `&` joins requests that arrive in one loop iteration
+//! put n0 k v | delete n0 k | cas n0 k old new    a write; requests joined by `&` arrive in one loop iteration
 //! put n0 k 40KiB [timeout=2s]                    writes a value of that size, with that client timeout
 //! inquire n0                                     the client asks whether the last write is pending
 //! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
 //! pretend n0 get put k v                         sends the rest of the line as a read, even if it writes
-//! again n0 [acked=N]                             repeats the last write; replies up to N were received
+//! again n0 [acked=N]                             repeats the last write, and acknowledges replies up to N
 //! burst n0 130                                   sends that many writes
 //! suggest n1                                     the client suggests an election
 //! transfer n0 [n1]                               the client requests a leadership transfer
 //! change n0 window=2 quorum=all-in lease=off     the client requests a configuration change
-//! change n0 disk=n1                              the same: the new disk connected as n1 takes over n1's vote
-//! change n0 add=n3 remove=n1 [force]             the same: adds and removes members
+//! change n0 disk=n1                              a change: the new disk connected as n1 takes over n1's vote
+//! change n0 add=n3 remove=n1 [force]             a change that adds and removes members
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
-//! drop, duplicate, hold n0>n1 ...                drops it | queues a copy behind all others | holds it back
+//! drop, duplicate, hold n0>n1 ...                drops that message | queues a copy of it last | holds it back
 //! transferring n0>n1                             n1's driver reports a bulk transfer on its link to n0
 //! release                                        returns the held messages to the network
 //! settle                                         delivers messages until none is left, without showing sends
-//! run 500ms                                      the same while time passes
+//! run 500ms                                      like `settle`, while time passes
 //! time +600ms [n0 ...]                           time passes (for these nodes); nothing is delivered
 //! wake n0                                        time passes until n0's next deadline, and only n0 is woken
 //! cut n0>n1 | cut n0 | heal                      drops messages in that direction | all of n0's | removes all cuts
@@ -43,10 +44,10 @@
 //! rot n1 identity 4                              flips a bit in that many identity slots
 //! rot n1 snapshot                                flips a bit in its newest snapshot
 //! wipe n1                                        the directory is emptied and formatted again
-//! replace n1                                     the same, to join the running cluster; n1 may be a new id
+//! replace n1                                     like `wipe`, to join the running cluster; n1 may be a new id
 //! copy n1 | put-back n1                          copies the directory | replaces it by the copy
 //! backup n0                                      the client copies the state of n0
-//! restore n1                                     the directory is emptied and formatted with that state
+//! restore n1                                     the directory is emptied and formatted with the copied state
 //! time-of-day n1 1800000000                      sets n1's clock to this Unix time, in seconds
 //! seal n1                                        seals the disk of n1, which must be down
 //! recover n1 n2 [lost=n0]                        rebuilds the state from these disks, for `restore`
@@ -64,7 +65,7 @@ use iosdb_core::{
 };
 use iosdb_store::text;
 
-/// Runs one command.
+/// Runs one line of a script: a command, or several joined by `&`. Then checks the invariants.
 pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
@@ -85,12 +86,12 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let node = || parse_node(word(1)?);
     match name {
         "elect" => elect(cluster, node()?),
-        "register" | "keep-alive" | "close" => session(cluster, name, node()?),
+        "register" | "keep-alive" | "close" => send_session_request(cluster, name, node()?),
         "suggest" => suggest(cluster, node()?),
         "change" => change(cluster, node()?, &words[2..]),
-        "transfer" => transfer(cluster, node()?, words.get(2).copied()),
+        "transfer" => transfer_leadership(cluster, node()?, words.get(2).copied()),
         "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &words[2..], Sequence(0)),
-        "participant" | "stale" => read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
+        "participant" | "stale" => send_read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
         "pretend" => send_as_read(cluster, node()?, word(2)?, &words[3..].join(" ")),
         "again" => repeat_write(cluster, node()?, words.get(2).copied()),
         "burst" => burst(cluster, node()?, number(word(2)?)?),
@@ -104,7 +105,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &words[1..]),
         "inquire" => inquire(cluster, node()?),
-        "transferring" => transferring(cluster, word(1)?),
+        "transferring" => report_bulk_transfer(cluster, word(1)?),
         "release" => {
             let held = std::mem::take(&mut cluster.held_messages);
             cluster.network.extend(held);
@@ -131,7 +132,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.cuts.clear();
             Ok(())
         }
-        "part" | "join" => link(cluster, word(1)?, name == "join"),
+        "part" | "join" => set_link(cluster, word(1)?, name == "join"),
         "forge" => {
             let (from, to) = parse_direction(word(1)?)?;
             let message = forge::message(&words[2..])?;
@@ -218,13 +219,13 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
         }
         "seal" => recover::seal(cluster, id()?),
         "recover" => recover::recover(cluster, &words[1..]),
-        "put-back" | "wipe" | "replace" => replace(cluster, name, id()?),
+        "put-back" | "wipe" | "replace" => replace_directory(cluster, name, id()?),
         _ => Err(format!("there is no command `{name}`")),
     }
 }
 
 /// Replaces a member's directory by its copy, or by a newly formatted one.
-fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
+fn replace_directory(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
     if cluster.is_up(id) {
         return Err(format!("{id} is up"));
     }
@@ -234,8 +235,8 @@ fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
         cluster.format(id, u128::from(id.0) + 101, bootstrapped);
         return Ok(());
     }
-    let copied = cluster.member(id)?.disk.put_back();
-    if copied { Ok(()) } else { Err(format!("{id} was never copied")) }
+    let had_copy = cluster.member(id)?.disk.put_back();
+    if had_copy { Ok(()) } else { Err(format!("{id} was never copied")) }
 }
 
 // ---- Parsing of arguments.
@@ -262,7 +263,7 @@ fn parse_direction(word: &str) -> Result<(Option<NodeId>, Option<NodeId>), Strin
 
 // ---- Clients.
 
-fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
+fn send_session_request(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> {
     cluster.node(id)?;
     cluster.last_tag += 1;
     let tag = cluster.last_tag;
@@ -276,7 +277,7 @@ fn session(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     Ok(())
 }
 
-fn transfer(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), String> {
+fn transfer_leadership(cluster: &mut Cluster, id: NodeId, to: Option<&str>) -> Result<(), String> {
     cluster.node(id)?;
     cluster.last_tag += 1;
     let (tag, to) = (cluster.last_tag, to.map(parse_node).transpose()?);
@@ -328,6 +329,7 @@ fn suggest(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
+/// Sends a command of the store, as a write or as a read through the leader.
 fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], acked: Sequence) -> Result<(), String> {
     cluster.node(id)?;
     let (timeout, arguments) = match arguments.split_last() {
@@ -357,7 +359,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     Ok(())
 }
 
-fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result<(), String> {
+fn send_read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result<(), String> {
     cluster.node(id)?;
     let line = words.join(" ");
     let (Access::Read, _) = text::parse_line(&line).map_err(|_| format!("`{line}` is not a command"))? else {
@@ -366,7 +368,7 @@ fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result
     send_as_read(cluster, id, mode, &line)
 }
 
-/// Sends any command as a read, even one that writes, because a node must not trust a client's claim.
+/// Sends any command as a read, even one that writes, to test that a node does not trust a client's claim.
 fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
     let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
@@ -405,7 +407,7 @@ fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
+fn report_bulk_transfer(cluster: &mut Cluster, link: &str) -> Result<(), String> {
     let (peer, to) = parse_direction(link)?;
     cluster.step(
         to.ok_or("the receiver must be one node")?,
@@ -416,16 +418,16 @@ fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
 
 /// Sends many writes. Each acknowledges the earlier ones, so that the session's window has room.
 fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
-    for number in 0..count {
+    for value in 0..count {
         let acked = Sequence(cluster.observer.sequence);
-        request(cluster, id, "put", &["k", &number.to_string()], acked)?;
+        request(cluster, id, "put", &["k", &value.to_string()], acked)?;
     }
     Ok(())
 }
 
 // ---- Network and time.
 
-/// Runs an action whose messages are delivered at once and hidden.
+/// Runs `act`, and leaves the messages that nodes send meanwhile out of the transcript.
 fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> Result<(), String> {
     cluster.observer.hide_sends = true;
     act(cluster);
@@ -470,7 +472,7 @@ fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result
     Ok(())
 }
 
-/// Elects node `id`. Delivers all messages in transit, lets enough time pass for every node to time out on its leader,
+/// Elects node `id`. Delivers all messages in transit, lets enough time pass for every election timeout to expire,
 /// and then lets only `id` act.
 fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut leads = false;
@@ -495,7 +497,7 @@ fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn link(cluster: &mut Cluster, between: &str, up: bool) -> Result<(), String> {
+fn set_link(cluster: &mut Cluster, between: &str, up: bool) -> Result<(), String> {
     let (Some(one), Some(other)) = parse_direction(between)? else { return Err("a link needs two nodes".to_string()) };
     for (from, to) in [(one, other), (other, one)] {
         if up {

@@ -29,7 +29,7 @@ names!(REASONS, Ignored {
     Duplicate {}, OtherIncarnation {}, UnknownOp {}, Incomplete {}, Leased {}
 });
 
-/// The names of the trace events and reasons that no node reports in `text`, the concatenation of all scripts.
+/// The names of the trace events and `Ignored` reasons that no node reports in `text`, which holds all scripts.
 pub fn missing(text: &str) -> Vec<String> {
     let notes: Vec<&str> = text
         .lines()

@@ -54,13 +54,13 @@ impl Disk {
         self.durable.perform(action)
     }
 
-    /// The process dies. Its unsynced writes stay readable.
+    /// Simulates the death of the process. Its unsynced writes stay readable.
     pub fn process_died(&mut self, unsynced: impl IntoIterator<Item = DiskAction>) {
         self.unsynced_writes.extend(unsynced);
     }
 
-    /// The power fails after the process has died. Unsynced writes are lost; with `torn`, the first half of each
-    /// survives.
+    /// Simulates a power failure after the process has died. Unsynced writes are lost; with `torn`, the first half of
+    /// each survives.
     pub fn power_lost(&mut self, torn: bool) {
         let lost = std::mem::take(&mut self.unsynced_writes);
         for action in lost.into_iter().filter(|_| torn) {
@@ -94,8 +94,8 @@ impl Disk {
         true
     }
 
-    /// Flips a bit in the newest record of `index`: in its body, its header, its id slot, or both the header and the id
-    /// slot.
+    /// Flips a bit in the newest record of `index`. `part` says where: in the record's body, its header, its id slot,
+    /// or both the header and the id slot.
     pub fn rot_record(&mut self, index: Index, part: &str) -> Result<(), String> {
         let is_record = |fact: &Fact| match fact {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,
@@ -113,10 +113,10 @@ impl Disk {
         }
     }
 
-    fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
+    fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, offset_in_extent: u64) -> Result<(), String> {
         let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
         let Some((file, extent)) = found else { return Err("no such record is durable".to_string()) };
-        let (file, offset) = (*file, extent.offset + at);
+        let (file, offset) = (*file, extent.offset + offset_in_extent);
         self.flip(file, offset)
     }
 

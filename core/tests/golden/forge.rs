@@ -9,7 +9,7 @@ use iosdb_core::{
 struct Words<'a>(&'a [&'a str]);
 
 impl Words<'_> {
-    fn view_of(text: &str) -> Option<View> {
+    fn parse_view(text: &str) -> Option<View> {
         let (round, node) = text.split_once(".n")?;
         Some(View { round: round.parse().ok()?, node: NodeId(node.parse().ok()?) })
     }
@@ -21,12 +21,12 @@ impl Words<'_> {
     fn view(&self) -> Result<View, String> {
         self.0
             .get(1)
-            .and_then(|word| Self::view_of(word))
+            .and_then(|word| Self::parse_view(word))
             .ok_or("the second word must be a view, such as 3.n1".to_string())
     }
 
     fn promised(&self) -> View {
-        self.value("promised").and_then(Self::view_of).unwrap_or(View::ZERO)
+        self.value("promised").and_then(Self::parse_view).unwrap_or(View::ZERO)
     }
 
     fn number(&self, key: &str) -> u64 {
@@ -41,6 +41,7 @@ impl Words<'_> {
 /// Builds a message from the words of a script. Fields that are not given are zero.
 pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let words = Words(words);
+    // The nonce that matches an answer to its request. It is unrelated to the `DiskNonce` of `Refused`.
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
     let digest = Digest(words.number("digest"));
     let index = words.index("index");

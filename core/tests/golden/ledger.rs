@@ -3,15 +3,16 @@
 use iosdb_core::{Batch, ClusterId, Command, Digest, Index, NodeId, Note, Output, View, message::PeerMessage};
 use std::collections::BTreeMap;
 
-/// All batches of a script, over all nodes and incarnations.
+/// All batches that appear in a script, on any node and in any incarnation.
 #[derive(Default)]
 pub struct Ledger {
     /// The text of each request, by its encoding.
     request_lines: BTreeMap<Vec<u8>, String>,
     batch_names: BTreeMap<Digest, String>,
-    /// The cluster's id. Scripts should not depend on its value, which is a hash of the bootstrap data.
+    /// The cluster's id, a hash of the bootstrap data. It is shown as `CLUSTER`, so that no script depends on it.
     cluster: Option<ClusterId>,
     proposed: BTreeMap<(View, Index), Digest>,
+    /// The batch chosen at each index, and the first node that reported it.
     chosen: BTreeMap<Index, (Digest, NodeId)>,
 }
 

@@ -5,9 +5,9 @@
 //! their text form. The test compares these lines with the actual ones. `UPDATE_EXPECT=1 cargo test -p iosdb-core
 //! --test nodes` rewrites them; read every changed line before you commit it.
 //!
-//! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks are not
-//! affected by such rewriting: `expect` states a fact, and [`ledger`] verifies in every script that each index has at
-//! most one proposed batch per view, and at most one chosen batch.
+//! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks still
+//! apply under `UPDATE_EXPECT=1`: the command `expect` asserts a node's status, and [`ledger`] verifies in every script
+//! that each index has at most one proposed batch per view, and at most one chosen batch.
 
 mod backup;
 mod cluster;

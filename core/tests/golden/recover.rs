@@ -25,7 +25,7 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Rebuilds the state from these disks. `lost=n1` declares the disk of n1 lost.
+/// Rebuilds the state from the disks of the nodes named in `words`. The word `lost=n1` declares the disk of n1 lost.
 pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let mut recovery = Recovery::default();
     let mut lost = NodeSet::EMPTY;
@@ -42,12 +42,12 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.show(format!("{id} does not count: {why}"));
         }
     }
-    execute(cluster, &mut recovery);
+    execute_and_show(cluster, &mut recovery);
     let missing = recovery.missing();
     if !lost.is_empty() {
         recovery.declare_lost(lost);
         cluster.show(format!("without {lost}:"));
-        execute(cluster, &mut recovery);
+        execute_and_show(cluster, &mut recovery);
     }
     match recovery.finish() {
         Ok((state, history)) => cluster.backup = Some(Backup::from_state(state, &history)),
@@ -59,7 +59,7 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
+fn execute_and_show(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
     while let Some((index, digest)) = recovery.execute_next() {
         let text = cluster.observer.ledger.replace_digests(&format!("{index} {digest}"));
         cluster.show(text);

@@ -7,7 +7,7 @@ pub fn run(text: &str) -> Result<String, String> {
     let mut output = String::new();
     let mut cluster = None;
     for (position, line) in text.lines().enumerate() {
-        // Indented lines are the output of an earlier run.
+        // Indented lines are the recorded output of an earlier run. This run produces them anew.
         if line.starts_with("    ") {
             continue;
         }

@@ -82,7 +82,7 @@ fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// If this action writes an identity record, returns its level: the last byte of a slot's content.
+/// If this action writes an identity record, returns the level in that record: the last byte of a slot's content.
 fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;

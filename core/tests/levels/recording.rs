@@ -38,6 +38,7 @@ pub fn directory(level: u32) -> String {
     format!("# The data directory of a single member, written by the first program with level {level}.\n") + &text(disk)
 }
 
+/// The text form of `disk`, which `parse_directory` reads. Rows of zeros are left out.
 fn text(mut disk: RamDisk) -> String {
     const ROW_BYTES: usize = 48;
     let mut text = String::new();

@@ -28,7 +28,7 @@ pub enum StoreError {
     Stopped,
     /// The answer does not match the request: the cluster replicates a service other than the store.
     UnexpectedReply,
-    /// The reply was lost, and the cluster had not cached it because it was too long. The retry got only this summary.
+    /// The reply was lost, and was too long for the cluster to cache. So the retry got only this summary.
     ReplyLost(BriefReply),
 }
 

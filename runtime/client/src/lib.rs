@@ -31,7 +31,7 @@
 
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
-// The blocking store runs the futures of this module, so it is compiled even without the feature `tokio`.
+// The blocking store runs the futures of this module, so the module is compiled even without the feature `tokio`.
 #[cfg(not(any(feature = "tokio", doc)))]
 #[allow(dead_code, unused_imports, reason = "the blocking guards do not use every async method")]
 mod asynchronous;

@@ -1,5 +1,5 @@
 //! Changes the configuration of a running cluster: reads the leader's roster, edits it, requests the change, and waits
-//! until it is in force. If the leader is to be removed, it transfers leadership first.
+//! until it is in force. A leader that is to be removed transfers its leadership first.
 
 use crate::driver::{AskError, ask_member, find_cluster};
 use iosdb_core::{
@@ -117,8 +117,8 @@ impl Operator {
     }
 
     /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
-    /// a new disk that is still catching up, or an election in progress. With `force`, the new quorums are allowed to
-    /// depend on a new disk.
+    /// a new disk that is still catching up, or an election in progress. With `force`, the change is made even if the
+    /// failure of a new disk would then stop the cluster.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<EditOutcome, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
     }
@@ -133,6 +133,7 @@ impl Operator {
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
+        // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
             let roster = self.roster()?;

@@ -188,10 +188,10 @@ pub struct Committed {
 pub enum OperationResult {
     /// The entries that a read has found.
     Found(Vec<Entry>),
-    /// The result of a put. `previous` is set only if the put asked for it. Only an operation that is built with the
-    /// crate `iosdb-store` can ask.
+    /// The result of a put. `previous` is set only if the put asked for the previous entry. To ask for it, build the
+    /// operation with the crate `iosdb-store`.
     Written { previous: Option<Entry> },
-    /// The number of deleted keys. `previous` is filled only on request, as for a put.
+    /// The result of a deletion: the number of deleted keys. `previous` is filled only on request, as for a put.
     Deleted { count: u64, previous: Vec<Entry> },
     /// The sum after an increment.
     Number(i64),

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::TcpListener, process::Command, time::Durat
 const CRATES_MAX: usize = 45;
 
 #[test]
-fn program_on_tokio_needs_few_crates() {
+fn program_that_uses_tokio_needs_few_crates() {
     // The dev-dependencies of this crate match the dependencies of such a program.
     let arguments = "tree --offline -p iosdb-client --features tokio -e normal,build,dev --prefix none";
     let mut cargo = Command::new(env!("CARGO"));
@@ -67,9 +67,9 @@ fn invalid_arguments_are_errors_and_do_not_panic() {
 
 #[test]
 fn timeout_error_includes_the_address_that_refuses_connections() {
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = Store::new([closed], Duration::from_secs(1)).unwrap().put("a", "1").unwrap_err();
+    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let error = Store::new([closed_port], Duration::from_secs(1)).unwrap().put("a", "1").unwrap_err();
     assert_eq!(error.effect(), Effect::NotDone);
     let error: Box<dyn std::error::Error + Send + Sync> = error.into();
-    assert!(error.to_string().contains(&format!("{closed}: Connection refused")), "{error}");
+    assert!(error.to_string().contains(&format!("{closed_port}: Connection refused")), "{error}");
 }

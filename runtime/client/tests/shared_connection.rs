@@ -119,8 +119,8 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         pending.len() == 1
     });
 
-    // One lane gets a response now and then; the other gets none, and leaves the connection. After leaving, it must not
-    // use that connection again.
+    // The served lane gets a response now and then. The ignored lane gets none, so it leaves the connection, and must
+    // not use that connection again.
     run_until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)
@@ -141,14 +141,14 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     }
 
     node.peers[1].answer(ignored);
-    let mut outcome = None;
+    let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
-        outcome = driver.completions().next();
-        outcome.is_some()
+        completion = driver.completions().next();
+        completion.is_some()
     });
-    let outcome = outcome.unwrap();
-    assert_eq!(pending, [outcome.operation]);
-    assert!(matches!(outcome.outcome, Outcome::Done { .. }) && outcome.attempts >= 2, "{outcome:?}");
+    let completion = completion.unwrap();
+    assert_eq!(pending, [completion.operation]);
+    assert!(matches!(completion.outcome, Outcome::Done { .. }) && completion.attempts >= 2, "{completion:?}");
 }
 
 #[test]
@@ -189,12 +189,12 @@ fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
     node.cluster = ClusterId(2);
     node.peers.clear();
     let second = submit(&mut driver, Span::millis(200));
-    let mut outcome = None;
+    let mut completion = None;
     run_until(&mut driver, &mut node, |driver, _| {
-        outcome = driver.completions().find(|ended| ended.operation == second);
-        outcome.is_some()
+        completion = driver.completions().find(|ended| ended.operation == second);
+        completion.is_some()
     });
-    let Outcome::NotDone { why } = outcome.unwrap().outcome else { panic!("expected `NotDone`") };
+    let Outcome::NotDone { why } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
     assert!(why.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{why}");
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the other cluster was asked to write");
 }

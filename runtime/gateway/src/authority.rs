@@ -12,8 +12,8 @@
 //!
 //! The headers are compressed (HPACK). A field is sent either in full, or as an index into a table of earlier fields
 //! that both sides keep. So only the first request of a connection spells out the authority. The constant is never
-//! longer than the authority that it replaces. So the server evicts no field from its table before the client does, and
-//! every index has the same meaning for both.
+//! longer than the authority that it replaces, so the server's table fills no faster than the client's. Thus the server
+//! evicts no field before the client does, and every index has the same meaning for both.
 
 use bytes::{BufMut, BytesMut};
 use http::uri::Authority;
@@ -49,6 +49,7 @@ pub(crate) struct AuthorityFilter {
     passthrough_bytes: usize,
     /// The received part of an incomplete frame.
     frame: BytesMut,
+    /// A `RST_STREAM` frame has arrived since the last [`AuthorityFilter::take_reset`].
     has_reset: bool,
 }
 
@@ -59,7 +60,7 @@ impl Default for AuthorityFilter {
 }
 
 impl AuthorityFilter {
-    /// Appends received bytes to `out`.
+    /// Filters received bytes, and appends the result to `out`.
     pub fn process(&mut self, mut bytes: &[u8], out: &mut BytesMut) {
         while !bytes.is_empty() {
             if self.passthrough_bytes > 0 {
@@ -153,7 +154,7 @@ fn header_block(frame: &[u8]) -> Option<Range<usize>> {
     (start <= end).then_some(start..end)
 }
 
-/// The position of the authority's value and its length prefix. `None` if the field is indexed or empty.
+/// The position of the authority's value, including its length prefix. `None` if the field is indexed or empty.
 fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usize>> {
     let (mut at, bytes) = (header_block.start, &frame[..header_block.end]);
     loop {
@@ -182,7 +183,7 @@ fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usiz
     }
 }
 
-/// Decodes an integer that begins in the low `bits` bits of a byte. Returns it with the position after it.
+/// Decodes an integer that begins in the low `bits` bits of `bytes[at]`. Returns the integer and the position after it.
 fn decode_integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
     let prefix_max = (1 << bits) - 1;
     let mut number = usize::from(*bytes.get(at)?) & prefix_max;
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn other_frames_pass_unchanged() {
+    fn empty_or_malformed_headers_pass_unchanged() {
         let blocks: [&[u8]; 5] = [b"", &[0x41], &[0x41, 0], &[0x41, 0x7f, 0xff, 0xff, 0xff], &[0x41, 9, b'a']];
         for header_block in blocks {
             for flags in [0, PADDED, PRIORITY] {

@@ -7,11 +7,11 @@
 //!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Each one that is present must indicate the same
 //!   origin. A write needs at least one, because an `<img>` on a no-referrer page can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
-//!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be an IP address,
-//!   which no page can rebind, or a name from the configuration.
+//!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be either a name from
+//!   the configuration or an IP address, which no page can rebind.
 //!
-//! Programs are not restricted, because they can send any `Host` when they connect through a load balancer or a service
-//! name. Browsers are told apart from programs by `Accept-Language`, which every browser sends and a page cannot
+//! Programs are not restricted, because their `Host` can be any name, such as that of a load balancer or of a
+//! service. Browsers are told apart from programs by `Accept-Language`, which every browser sends and a page cannot
 //! remove. The `fetch` of Node.js and Deno also sends browser headers, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
@@ -51,6 +51,7 @@ fn host_of<B>(request: &Request<B>) -> &str {
     authority.or_else(header).unwrap_or_default()
 }
 
+/// Whether the request has any of the three headers that say which page sent it.
 fn has_origin_header<B>(request: &Request<B>) -> bool {
     ["sec-fetch-site", "origin", "referer"].iter().any(|header| request.headers().contains_key(*header))
 }
@@ -58,8 +59,10 @@ fn has_origin_header<B>(request: &Request<B>) -> bool {
 fn is_from_browser<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
+    // So `Sec-Fetch-Mode` alone indicates a program.
     let has_fetch_mode = headers.contains_key("sec-fetch-mode");
     // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD.
+    // So with any other method, `*` without `Origin` indicates a program.
     let has_wildcard_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
@@ -90,16 +93,16 @@ pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Acce
     Ok(())
 }
 
-/// Whether the URL of a page or an origin points to `host`. The scheme may differ behind a proxy that terminates TLS.
+/// Whether `page`, a URL or an origin, points to `host`. The scheme is not compared, because a proxy may terminate TLS.
 fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };
-    let port = match scheme {
+    let default_port = match scheme {
         "http" => ":80",
         "https" => ":443",
         _ => return false,
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let normalize = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
+    let normalize = |authority: &str| authority.strip_suffix(default_port).unwrap_or(authority).to_ascii_lowercase();
     normalize(authority) == normalize(host)
 }
 
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn fetch_outside_a_browser_is_a_program() {
+    fn fetch_of_node_js_and_deno_counts_as_a_program() {
         let node_js = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
         assert_eq!((permitted("GET", node_js), permitted("POST", node_js)), (BOTH, BOTH));
         // Deno's GET is refused, because a page could send the same GET after DNS rebinding.

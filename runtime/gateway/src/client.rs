@@ -159,7 +159,7 @@ pub struct ClientCall {
 }
 
 impl ClientCall {
-    /// Sends a message. Sending fails only after the call has ended, and the call's result reports that.
+    /// Sends a message. Returns no error: sending fails only after the call has ended, and the call's result says why.
     pub fn send(&mut self, message: &impl Message) {
         self.send_encoded(&message.encode_to_vec());
     }

@@ -20,8 +20,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     Full,
-    /// The connection exceeds the limit on connections. Requests other than health checks and metrics are refused as
-    /// overloaded.
+    /// The connection exceeds the limit on connections. Requests other than health checks and metrics are refused with
+    /// an overload error.
     Surplus,
     /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
     Monitoring,

@@ -20,8 +20,8 @@ use std::collections::VecDeque;
 
 /// Largest body of a request. In JSON, a message can be a third larger than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
-/// Largest body of a request at the monitoring address. No request there needs a body. A small one is accepted anyway,
-/// so that a misdirected call can be told the right address.
+/// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
+/// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
@@ -45,7 +45,7 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
-    /// Parts of the body, each with the protobuf length of the message that it carries.
+    /// Parts of the body. Each has the protobuf length of the streamed message that it carries, or 0 if it has none.
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,

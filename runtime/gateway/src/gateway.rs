@@ -51,6 +51,7 @@ pub struct Gateway {
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
     connections_with_output: BTreeSet<ConnectionId>,
+    /// Connections with received messages that are still compressed.
     connections_to_decompress: BTreeSet<ConnectionId>,
     /// The round-robin position in `connections_to_decompress`.
     decompress_cursor: ConnectionId,
@@ -164,12 +165,12 @@ impl Gateway {
         }
     }
 
-    /// Whether a connection accepts more input. Backpressure ends when its client reads a response.
+    /// Whether a connection accepts more input. If not, it does so again once its client reads a response.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
 
-    /// Records that the client has half-closed the connection. The gateway closes it after the last response.
+    /// Records that the client has half-closed the connection. The gateway closes it fully after the last response.
     pub fn end_of_input(&mut self, connection: ConnectionId) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.end_of_input();
@@ -342,7 +343,8 @@ impl Gateway {
         self.turn_while_starting(now);
     }
 
-    /// Like [`Gateway::turn`], but while the member is starting. Calls are refused, and HTTP/2 connections are closed.
+    /// The part of [`Gateway::turn`] that needs no member status. The driver calls it directly while the member is
+    /// starting. During that time, calls are refused, and HTTP/2 connections are closed.
     pub fn turn_while_starting(&mut self, now: Time) {
         let mut budget = DECOMPRESSED_BYTES_PER_TURN;
         loop {
@@ -359,23 +361,23 @@ impl Gateway {
         }
     }
 
-    /// Delivers compressed messages, round-robin over the connections, until `budget` is used up.
+    /// Decompresses and delivers messages, round-robin over the connections, until `budget` bytes are used up.
     fn decompress(&mut self, budget: &mut usize) {
         while *budget > 0
-            && let Some(number) = self
+            && let Some(id) = self
                 .connections_to_decompress
                 .range(self.decompress_cursor..)
                 .chain(&self.connections_to_decompress)
                 .next()
                 .copied()
         {
-            self.connections_to_decompress.remove(&number);
-            self.decompress_cursor = ConnectionId(number.0 + 1);
-            let Some(protocol) = self.protocol_mut(number) else { continue };
+            self.connections_to_decompress.remove(&id);
+            self.decompress_cursor = ConnectionId(id.0 + 1);
+            let Some(protocol) = self.protocol_mut(id) else { continue };
             let mut events = Vec::new();
             protocol.decompress(budget, &mut events);
-            events.into_iter().for_each(|event| self.handle(number, event));
-            self.active_connections.insert(number);
+            events.into_iter().for_each(|event| self.handle(id, event));
+            self.active_connections.insert(id);
         }
     }
 
@@ -392,27 +394,27 @@ impl Gateway {
         self.active_connections.clear();
     }
 
-    fn advance(&mut self, now: Time, number: ConnectionId) {
-        let Some(connection) = self.connections.get_mut(&number) else { return };
+    fn advance(&mut self, now: Time, id: ConnectionId) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
         let mut events = Vec::new();
-        // Do not answer the preface while starting: a gRPC client would then send its calls to this member, and would
-        // not retry a refused write.
+        // Do not answer the preface while starting. If a gRPC client got an answer, it would send its calls to this
+        // member, and would not retry a refused write.
         let is_premature = connection.has_pending_http2_preface()
             && !self.calls.has_member_started()
             && connection.scope != Scope::Monitoring;
         let result =
             if is_premature { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
-            self.connections_to_decompress.insert(number);
+            self.connections_to_decompress.insert(id);
         }
         let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
         self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
-        self.connections_with_output.insert(number);
+        self.connections_with_output.insert(id);
         for event in events {
-            self.handle(number, event);
+            self.handle(id, event);
         }
         if let Err(why) = result {
-            self.close(number, why);
+            self.close(id, why);
         }
     }
 
@@ -450,26 +452,26 @@ impl Gateway {
     }
 
     fn handle(&mut self, connection: ConnectionId, event: Event) {
-        let id = |number| StreamId { connection, number };
+        let stream_id = |number| StreamId { connection, number };
         match event {
             Event::Open { stream, path, user_agent, needs_leader } => {
                 let caller = self.caller_of(connection, user_agent.as_ref());
-                self.open(id(stream), &path, caller, needs_leader);
+                self.open(stream_id(stream), &path, caller, needs_leader);
             }
-            Event::Message { stream, message } => self.deliver(id(stream), CallEvent::Message(message)),
-            Event::End { stream } => self.deliver(id(stream), CallEvent::EndOfMessages),
-            Event::Cancel { stream } => self.cancel(id(stream)),
+            Event::Message { stream, message } => self.deliver(stream_id(stream), CallEvent::Message(message)),
+            Event::End { stream } => self.deliver(stream_id(stream), CallEvent::EndOfMessages),
+            Event::Cancel { stream } => self.cancel(stream_id(stream)),
             Event::ReplyConsumed { stream, bytes } => {
-                if let Some(call) = self.call_by_stream.get(&id(stream)) {
+                if let Some(call) = self.call_by_stream.get(&stream_id(stream)) {
                     self.calls.replies_consumed(*call, bytes);
                 }
             }
             Event::Request { stream, request } => {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.in_flight_counts.entry(connection).or_default() += 1;
-                self.unanswered_requests.insert(id(stream));
+                self.unanswered_requests.insert(stream_id(stream));
                 self.requests.push(HttpRequest {
-                    id: HttpRequestId(HttpOrigin::Client(id(stream))),
+                    id: HttpRequestId(HttpOrigin::Client(stream_id(stream))),
                     scope: self.scope(connection),
                     caller,
                     request,

@@ -34,7 +34,7 @@ pub(crate) fn is_compressed(data: &[u8]) -> bool {
 pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
     let mut decoder = GzDecoder::new(message).take(limit as u64 + 1);
     match decoder.read_to_end(plain) {
-        // Reject trailing data, such as a second gzip stream, because it would be silently dropped.
+        // Reject trailing data, such as a second gzip stream, which would otherwise be silently dropped.
         Ok(length) if length <= limit && !decoder.get_ref().get_ref().is_empty() => Err(error::BAD_MESSAGE),
         Ok(length) if length <= limit => Ok(()),
         Ok(_) => {

@@ -41,9 +41,9 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 /// The request that is being served, and its response.
 #[derive(Default)]
 struct CurrentRequest {
-    /// Number of requests so far.
+    /// The number of this request on its connection, counting from 1. Events use it as the stream number.
     number: u32,
-    /// The size in bytes of the request's head, while its body is still arriving.
+    /// The size in bytes of the request's head while the body is still arriving, and 0 afterwards.
     head_bytes: usize,
     /// The part of the body that has arrived.
     body: Vec<u8>,
@@ -52,7 +52,7 @@ struct CurrentRequest {
     exchange: Exchange,
     /// The status of the response, until it is reported as an event.
     status: Option<StatusCode>,
-    /// Bytes of reply messages that were sent since the last event.
+    /// Bytes of reply messages that were sent since the last [`Event::ReplyConsumed`].
     sent_bytes: usize,
     is_serving: bool,
 }
@@ -174,13 +174,13 @@ pub(crate) struct Http1Connection {
 }
 
 impl Http1Connection {
-    pub fn new(phase_started_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
+    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
         let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
         let http = http1::Builder::new()
             .half_close(true)
             .title_case_headers(true)
             .max_header_size(HEAD_BYTES_MAX)
-            // `hyper` never shrinks its buffers. So make it read in small pieces, and not copy responses.
+            // `hyper` never shrinks its buffers. So make it read in small pieces, and keep it from copying responses.
             .max_buf_size(2 * HEAD_BYTES_MAX)
             .writev(true)
             .serve_connection(pipe.clone(), Handler(current.clone(), body_max));
@@ -191,7 +191,7 @@ impl Http1Connection {
             wake_flag: Arc::default(),
             allowed_hosts,
             phase: RequestPhase::Receiving,
-            phase_started_at,
+            phase_started_at: opened_at,
             has_request_begun: true,
             is_closed: false,
         }

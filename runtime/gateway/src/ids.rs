@@ -19,6 +19,7 @@ pub(crate) struct StreamId {
 }
 
 impl StreamId {
+    /// The range that contains all streams of a connection.
     pub fn all_of(connection: ConnectionId) -> RangeInclusive<Self> {
         Self { connection, number: 0 }..=Self { connection, number: u32::MAX }
     }
@@ -31,6 +32,6 @@ pub struct HttpRequestId(pub(crate) HttpOrigin);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum HttpOrigin {
     Client(StreamId),
-    /// The gRPC health service requests `/readyz`.
+    /// The gateway's own request for `/readyz`, on behalf of the gRPC health service.
     ReadinessCheck(RequestId),
 }

@@ -18,7 +18,7 @@ use prost_reflect::{
 use serde_json::{Deserializer, Serializer};
 use std::{collections::BTreeMap, sync::LazyLock};
 
-/// The path prefixes of the same methods in old versions of etcd.
+/// The path prefixes that old versions of etcd use instead of `/v3/`.
 const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
@@ -51,12 +51,13 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     let rule = options.get_extension(&extension);
     let rule = rule.as_message().expect("a rule is a message");
     let bindings = rule.get_field_by_name("additional_bindings").expect("every rule has this field");
-    let bindings = bindings.as_list().expect("the bindings are a list").iter().filter_map(|rule| rule.as_message());
-    let path = |rule: &DynamicMessage| rule.get_field_by_name("post")?.as_str().map(str::to_owned);
-    [rule].into_iter().chain(bindings).filter_map(path).filter(|path| !path.is_empty()).collect()
+    let bindings = bindings.as_list().expect("the bindings are a list").iter().filter_map(|item| item.as_message());
+    let post_path = |rule: &DynamicMessage| rule.get_field_by_name("post")?.as_str().map(str::to_owned);
+    [rule].into_iter().chain(bindings).filter_map(post_path).filter(|path| !path.is_empty()).collect()
 }
 
-/// Looks up the method at a path. Returns `None` if the path is outside the JSON gateway.
+/// Looks up the method at a path. Returns `None` if the path is outside the JSON gateway, and an error if the path is
+/// inside but names no method.
 pub(crate) fn find(uri: &Uri) -> Option<Result<&'static Method, Error>> {
     let path = uri.path();
     let v3_path = OLD_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)).map(|rest| format!("/v3/{rest}"));

@@ -23,10 +23,10 @@
 //!
 //! A call passes through four layers:
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
-//!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). The libraries behind them, `h2` and `hyper`, need no
-//!   socket and no async runtime either.
-//! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, the client's messages, replies,
-//!   and a final status. Nothing in this layer depends on the transport.
+//!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). Like the gateway, the libraries `h2` and `hyper`
+//!   need no socket and no async runtime.
+//! - *Calls*: each call is a future over its own inbox ([`calls`]). A call has a method, the client's messages,
+//!   replies, and a final status. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.

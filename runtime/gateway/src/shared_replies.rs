@@ -13,7 +13,7 @@ use std::{
 };
 
 /// The minimum size in bytes of a shared reply. Shorter replies fit into HTTP/2's initial flow control window, so they
-/// rarely wait.
+/// rarely wait to be sent.
 const SHARED_BYTES_MIN: usize = 64 << 10;
 /// Maximum number of different replies in the cache.
 const CACHE_CAPACITY: usize = 64;
@@ -78,7 +78,7 @@ mod tests {
     };
     use prost::Message;
 
-    /// Splits a reply whose value ends with `last`, and checks that nothing is lost.
+    /// Splits a reply whose value ends with the byte `last`, checks that nothing is lost, and returns the body.
     fn split_body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
         let value = [&[b'v'; SHARED_BYTES_MIN][..], &[last]].concat().into();
         let header = Some(ResponseHeader { revision, ..Default::default() });

@@ -20,8 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Largest message from a client. As in etcd, this is 1.5 MiB for the request, plus some room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
-/// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` stops reading until a
-/// request is answered, and `h2` until the client has read the answer to a ping.
+/// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
+/// while a request is unanswered, and `h2` does not read while the client has not read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Maximum bytes buffered for the socket. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
@@ -32,8 +32,9 @@ const INPUT_RETAINED_MAX: usize = 32 << 10;
 /// The timeout for the handshake, and for receiving one request.
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
-/// How long `h2` remembers a stream that it has reset. `h2` measures this time with the system's clock, so any finite
-/// value would make the bytes of a connection depend on that clock. `h2` also limits the number of such streams.
+/// How long `h2` remembers a stream that it has reset: forever. `h2` measures this time with the system's clock, so any
+/// finite value would make the bytes of a connection depend on that clock. Memory stays bounded, because `h2` also
+/// limits the number of such streams.
 pub(crate) const RESET_STREAM_DURATION: std::time::Duration = std::time::Duration::MAX;
 
 /// An event on a client's connection.
@@ -83,7 +84,7 @@ pub(crate) trait Protocol {
     /// The buffers between the connection and its library.
     fn pipe(&self) -> &Pipe;
 
-    /// Whether the connection accepts more input. Backpressure ends when the client reads a response.
+    /// Whether the connection accepts more input. If not, it does so again once the client reads a response.
     fn takes_input(&self) -> bool {
         self.pipe().unread_bytes() < INPUT_MAX
     }
@@ -141,10 +142,11 @@ pub(crate) trait Protocol {
 #[derive(Default)]
 struct Buffers {
     input: BytesMut,
-    /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. Its capacity does not show this, because reading reduces the
-    /// capacity.
+    /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. `input.capacity()` does not show this, because reading reduces
+    /// the capacity.
     is_input_large: bool,
     output: BytesMut,
+    /// The client has closed its sending direction, so no more input will arrive.
     has_ended: bool,
 }
 

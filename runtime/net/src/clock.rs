@@ -2,7 +2,7 @@
 //!
 //! The core needs a strictly monotonic clock: two readings are never equal, so comparing times tells whether one event
 //! came after another. Leases and expiry also need a clock that keeps running while the machine is suspended, as
-//! `CLOCK_BOOTTIME` does. Systems without it use `CLOCK_MONOTONIC`.
+//! `CLOCK_BOOTTIME` does. Systems that lack that clock use `CLOCK_MONOTONIC`.
 
 use iosdb_core::{Span, Time};
 use rustix::time::{ClockId, clock_gettime};

@@ -32,9 +32,10 @@ const RECEIVE_MAX: usize = 17 * 64;
 pub struct IoBatch {
     /// With fewer transfers than this the batch does nothing, and ordinary calls do the work.
     transfers_min: usize,
-    /// The transfers of the current call.
+    /// The transfers of the current batch.
     transfers: Vec<Entry>,
-    /// The kernel's result for each connection of the last batch.
+    /// The kernel's result for each connection of the last batch: a number of bytes, or a negated error code. `None` if
+    /// nothing was attempted.
     results: Vec<Option<i32>>,
     /// Receive buffers: [`RECEIVE_MAX`] bytes for each connection of the largest batch so far.
     buffer: Vec<u8>,
@@ -61,7 +62,7 @@ enum Ring {
 }
 
 impl IoBatch {
-    /// A batch that does nothing with fewer than `min` transfers.
+    /// Creates a batch that uses io_uring only for `min` or more transfers, and otherwise does nothing.
     pub fn with_min(min: usize) -> Self {
         Self { transfers_min: min, transfers: Vec::new(), results: Vec::new(), buffer: Vec::new() }
     }
@@ -107,17 +108,18 @@ impl IoBatch {
                 self.transfers.push(receive.build().user_data(index));
             }
         }
-        // SAFETY: each transfer has its own part of `buffer`, which is not used otherwise during this call.
+        // SAFETY: each transfer has its own part of `buffer`, which nothing else uses during this call.
         unsafe { self.perform() };
     }
 
     /// The data received on the connection at this position of the batch; `None` if nothing was attempted.
     pub fn received(&self, index: usize) -> Option<BatchRead<'_>> {
+        // `sent` only decodes the kernel's result, so it works for a receive too.
         Some(BatchRead { result: self.sent(index)?, buffer: &self.buffer[index * RECEIVE_MAX..][..RECEIVE_MAX] })
     }
 
-    /// Clears the last results. Returns whether a batch of `count` transfers is worthwhile and io_uring may be
-    /// available.
+    /// Clears the last batch. Returns true if `count` transfers are enough for a batch, and the system has not refused
+    /// io_uring so far.
     fn begin(&mut self, count: usize) -> bool {
         self.transfers.clear();
         self.results.clear();
@@ -159,8 +161,8 @@ impl Ring {
     /// Performs the listed transfers if io_uring is available, and stores each result at the transfer's position.
     ///
     /// # Safety
-    /// Until this returns, the buffer of every transfer must stay valid. A receive buffer must not be accessed
-    /// otherwise.
+    /// Until this returns, the buffer of every transfer must stay valid. During that time, no other code may access
+    /// a receive buffer.
     unsafe fn perform(&mut self, transfers: &[Entry], results: &mut [Option<i32>]) {
         let Some(ring) = self.get() else { return };
         // SAFETY: the caller keeps the buffers valid until this returns, and below we wait for all transfers.
@@ -216,6 +218,7 @@ mod tests {
         let mut pairs: Vec<_> = (0..COUNT).map(|_| UnixStream::pair().unwrap()).collect();
         let pieces: Vec<Vec<u8>> = (0..COUNT).map(|index| vec![index as u8; 1 + index * 9]).collect();
         let (silent, broken) = (3, 5);
+        // Replacing the second socket leaves both sockets of this pair without a peer.
         pairs[broken].1 = UnixStream::pair().unwrap().0;
         let sends = pairs.iter().zip(&pieces).enumerate().map(|(index, ((socket, _), piece))| {
             socket.set_nonblocking(true).unwrap();
@@ -234,7 +237,7 @@ mod tests {
         for (index, piece) in pieces.iter().enumerate() {
             let Some(BatchRead { result, buffer }) = batch.received(index) else { return assert!(is_refused()) };
             match result {
-                // The replacement socket has no peer either, so it reads the end of the stream.
+                // At `broken` we receive on a socket whose peer was dropped, so it reads the end of the stream.
                 Ok(0) => assert_eq!(index, broken),
                 Ok(length) => assert_eq!(buffer[..length], piece[..piece.len().min(RECEIVE_MAX)], "{index}"),
                 Err(error) => assert_eq!((index, error.kind()), (silent, io::ErrorKind::WouldBlock)),

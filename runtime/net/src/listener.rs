@@ -1,8 +1,8 @@
-//! Listening sockets. They are bound early, so that a port in use is reported at once. They start to listen late, so
+//! Listening sockets. They are bound early, so that a port conflict is reported at once. They start to listen late, so
 //! that connections are accepted only when the member can answer them.
 //!
-//! An orchestrator might publish a member's own name, or configure its address, only after the process has started. So
-//! binding waits until the name resolves and the address exists.
+//! An orchestrator might publish a member's host name, or assign the member's IP address, only after the process has
+//! started. So binding waits until the name resolves and the address exists.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
 use iosdb_core::{Span, Time};
@@ -34,7 +34,7 @@ const ACCEPTS_PER_TURN: usize = 16;
 pub enum ListenError {
     /// A system call has failed. `kind` says who the socket is for, such as "peers".
     Socket { address: SocketAddr, kind: &'static str, error: io::Error },
-    /// The address is not of the form `host:port`.
+    /// The name to bind to is not of the form `host:port`.
     Name { name: String, error: io::Error },
 }
 
@@ -106,7 +106,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a socket to `name`, a `host:port`. Messages use `kind` to say who the socket is for. Waits while the
+    /// Binds a socket to `name`, a `host:port`. `kind` says who the socket is for, in errors and logs. Waits while the
     /// name cannot be resolved, or resolves to an address that this machine does not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
@@ -124,7 +124,7 @@ impl Listener {
                 Err(error) => (None, error),
             };
             if log_limiter.record(clock.now()).is_some() {
-                log_wait(name, address, kind, &error);
+                log_waiting_to_bind(name, address, kind, &error);
             }
             thread::sleep(RETRY_INTERVAL);
         }
@@ -158,7 +158,7 @@ impl Listener {
         self.next_accept_at
     }
 
-    /// Accepts a few waiting connections.
+    /// Accepts waiting connections, but only a few per call.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
         for _ in 0..ACCEPTS_PER_TURN {
@@ -203,7 +203,7 @@ impl AsFd for Listener {
     }
 }
 
-fn log_wait(name: &str, address: Option<SocketAddr>, kind: &str, error: &io::Error) {
+fn log_waiting_to_bind(name: &str, address: Option<SocketAddr>, kind: &str, error: &io::Error) {
     match address {
         None => tracing::warn!(
             name, %error,
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn bind_reserves_the_port_and_listen_accepts() {
+    fn connections_are_refused_until_listen_and_a_port_in_use_is_reported() {
         let bound = Listener::bind("localhost:0", "clients").unwrap();
         let address = std::net::TcpListener::from(bound.socket.try_clone().unwrap()).local_addr().unwrap();
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);

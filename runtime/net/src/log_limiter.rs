@@ -6,11 +6,11 @@
 
 use iosdb_core::{Span, Time};
 
-/// The first interval after a logged event.
+/// The first interval during which events are suppressed.
 const INTERVAL_MIN: Span = Span::secs(1);
 /// The longest interval.
 const INTERVAL_MAX: Span = Span::secs(3600);
-/// After this long without events, the next one counts as the first.
+/// After this long without events, the limiter starts over: it treats the next event like the very first one.
 const RESET_AFTER: Span = Span::secs(600);
 
 /// The limit for one kind of event.

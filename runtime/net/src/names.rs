@@ -44,7 +44,7 @@ impl Address {
             Address::Named(name) => {
                 let (sender, results) = channel();
                 // After a timeout there is no receiver any more.
-                look_up(name.clone(), move |addresses| drop(sender.send(addresses)))?;
+                spawn_lookup(name.clone(), move |addresses| drop(sender.send(addresses)))?;
                 wait_for(&results, timeout)
             }
         }
@@ -89,8 +89,10 @@ impl<K: PartialEq> Resolver<K> {
             Entry::Vacant(vacant) => vacant.insert(vec![requester]),
         };
         let (sender, waker, query) = (self.sender.clone(), self.waker.clone(), name.to_owned());
-        if let Err(error) = look_up(name.to_owned(), move |addresses| report(&sender, &waker, (query, addresses))) {
-            report(&self.sender, &self.waker, (name.to_owned(), Err(error)));
+        if let Err(error) =
+            spawn_lookup(name.to_owned(), move |addresses| send_and_wake(&sender, &waker, (query, addresses)))
+        {
+            send_and_wake(&self.sender, &self.waker, (name.to_owned(), Err(error)));
         }
     }
 
@@ -110,7 +112,7 @@ impl<K: PartialEq> Resolver<K> {
     }
 }
 
-fn report(sender: &Sender<LookupResult>, waker: &Waker, result: LookupResult) {
+fn send_and_wake(sender: &Sender<LookupResult>, waker: &Waker, result: LookupResult) {
     // The loop may have ended meanwhile.
     if sender.send(result).is_ok()
         && let Err(error) = waker.wake()
@@ -119,7 +121,7 @@ fn report(sender: &Sender<LookupResult>, waker: &Waker, result: LookupResult) {
     }
 }
 
-fn look_up(name: String, on_done: impl FnOnce(io::Result<Vec<SocketAddr>>) + Send + 'static) -> io::Result<()> {
+fn spawn_lookup(name: String, on_done: impl FnOnce(io::Result<Vec<SocketAddr>>) + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name("lookup".to_owned()).spawn(move || on_done(resolve_all(&name))).map(drop)
 }
 
@@ -137,7 +139,7 @@ mod tests {
     use mio::{Events, Poll, Token};
 
     #[test]
-    fn an_address_needs_no_lookup() {
+    fn an_ip_address_needs_no_lookup() {
         let address: SocketAddr = "127.0.0.1:7200".parse().unwrap();
         assert_eq!(Address::from("127.0.0.1:7200"), Address::Fixed(address));
         assert_eq!(Address::from("127.0.0.1:7200").find(Duration::ZERO).unwrap(), [address]);
@@ -156,14 +158,14 @@ mod tests {
         let mut resolver = Resolver::new(Arc::new(Waker::new(poll.registry(), Token(0)).unwrap()));
         ["a", "b", "c"].into_iter().for_each(|requester| resolver.start(requester, "localhost:7200"));
         resolver.cancel(&"b");
-        let results = loop {
+        let lookup = loop {
             poll.poll(&mut Events::with_capacity(1), Some(Duration::from_secs(20))).unwrap();
-            if let Some(results) = resolver.next_result() {
-                break results;
+            if let Some(lookup) = resolver.next_result() {
+                break lookup;
             }
         };
-        assert_eq!((results.0.as_str(), results.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
-        assert!(results.2.unwrap().iter().all(|address| address.port() == 7200));
+        assert_eq!((lookup.0.as_str(), lookup.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
+        assert!(lookup.2.unwrap().iter().all(|address| address.port() == 7200));
         assert!(resolver.next_result().is_none());
     }
 }

@@ -1,8 +1,8 @@
 //! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they are sent
 //! with few system calls.
 //!
-//! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call would
-//! block, or a read does not fill its buffer.
+//! Events are edge-triggered: `is_readable` and `is_writable` stay set after an event until a system call returns
+//! `WouldBlock`. A read that does not fill its buffer also clears `is_readable`.
 
 use crate::{io_uring::BatchRead, tls::Session};
 use bytes::{Bytes, BytesMut};
@@ -104,8 +104,8 @@ impl Pipe {
         &mut self.socket
     }
 
-    /// Returns whether the connection is established, and if so sets its options. An error means that the attempt to
-    /// connect has failed.
+    /// Returns whether the connection is established, and if so sets `TCP_NODELAY`. An error means that the attempt
+    /// to connect has failed.
     pub fn finish_connect(&self) -> io::Result<bool> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
@@ -167,21 +167,21 @@ impl Pipe {
     fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, PipeError> {
         while self.is_readable {
             let result = self.socket.read(scratch);
-            if let Some(read) = self.on_read(result, scratch.len())? {
-                return Ok(Some(read));
+            if let Some(length) = self.on_read(result, scratch.len())? {
+                return Ok(Some(length));
             }
         }
         Ok(None)
     }
 
-    /// Updates the state after a read into a buffer of `capacity` bytes.
+    /// Updates the state after a read into a buffer of `capacity` bytes. Returns the number of bytes read, if any.
     fn on_read(&mut self, result: io::Result<usize>, capacity: usize) -> Result<Option<usize>, PipeError> {
         match result {
             Ok(0) => return Err(PipeError::Closed),
-            Ok(read) => {
+            Ok(length) => {
                 // A short read has drained the socket. New data, or the end of the stream, will cause another event.
-                self.is_readable = self.has_ended || read == capacity;
-                return Ok(Some(read));
+                self.is_readable = self.has_ended || length == capacity;
+                return Ok(Some(length));
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -206,16 +206,16 @@ impl Pipe {
     ) -> Result<(), E> {
         let stop_at = budget.saturating_sub(READ_PER_TURN_MAX);
         if let Some(BatchRead { result, buffer }) = batched
-            && let Some(read) = self.on_read(result, buffer.len())?
+            && let Some(length) = self.on_read(result, buffer.len())?
         {
-            *budget = budget.saturating_sub(read);
-            self.deliver(&buffer[..read], &mut consume)?;
+            *budget = budget.saturating_sub(length);
+            self.deliver(&buffer[..length], &mut consume)?;
         }
         while *budget > stop_at
-            && let Some(read) = self.read(scratch)?
+            && let Some(length) = self.read(scratch)?
         {
-            *budget = budget.saturating_sub(read);
-            self.deliver(&scratch[..read], &mut consume)?;
+            *budget = budget.saturating_sub(length);
+            self.deliver(&scratch[..length], &mut consume)?;
         }
         Ok(())
     }
@@ -352,8 +352,8 @@ impl Pipe {
             }
             return;
         }
-        // A partly consumed `coalesced` would under-report its capacity, and so escape `RETAINED_MAX`. Therefore it
-        // moves to the queue, where it is freed once sent.
+        // If we advanced `coalesced` in place, it would under-report its capacity, and the check above might keep a
+        // buffer larger than `RETAINED_MAX`. Therefore it moves to the queue, where it is freed once sent.
         self.enqueue_coalesced();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {

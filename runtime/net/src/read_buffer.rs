@@ -5,9 +5,9 @@ use iosdb_core::wire::SmallPayloads;
 /// Maximum bytes read with one system call.
 const SCRATCH_BYTES: usize = 64 << 10;
 
-/// A single thread reads each connection in turn through `scratch`. Short payloads are copied to `payloads`, long
-/// ones get memory of their own. One buffer for all connections stays in the processor's cache; a buffer for each
-/// connection would not.
+/// The buffers with which a single thread reads its connections, one after another. Every read goes into `scratch`.
+/// From there, short payloads are copied to `payloads`, and long ones get memory of their own. One buffer for all
+/// connections stays in the processor's cache; a buffer for each connection would not.
 #[derive(Debug)]
 pub struct ReadBuffer {
     pub scratch: Vec<u8>,

@@ -12,7 +12,7 @@ use iosdb_core::{
 use mio::net::TcpStream;
 use std::{fmt, io};
 
-/// How often a client is told of progress while a slow connection transfers data in either direction.
+/// While a request or a response crosses a slow connection, the client is told at this interval that data is moving.
 pub const PROGRESS_INTERVAL: Span = Span::millis(200);
 
 /// A connection and the decoder for its incoming frames.
@@ -86,7 +86,7 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `consume`, up to a connection's read limit for one loop iteration.
+    /// Passes each received message to `consume`. Reads only as many bytes as one connection may in one loop iteration.
     /// `batched` is what an io_uring batch has read.
     pub fn read(
         &mut self,

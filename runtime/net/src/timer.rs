@@ -4,8 +4,8 @@
 //! - It is rounded up to whole milliseconds, which is longer than a request's latency or the adaptive batching delay.
 //! - The kernel sets a timer for every wait, and nearly always has to cancel it because an event comes first.
 //!
-//! This timer instead stays set across waits until it fires. So it can fire before the current deadline, and is then
-//! set again for the next wait.
+//! This timer instead stays set across waits until it fires. So if the deadline has moved later meanwhile, the timer
+//! fires too early, and is then set again for the next wait.
 
 use crate::clock::until;
 use iosdb_core::Time;
@@ -23,15 +23,16 @@ pub struct Timer {
 
 impl Timer {
     /// The timeout to pass to a poll that should end at `deadline`. `now` is a fresh reading of
-    /// [`crate::clock::Clock`]. This timer can also end the poll before `deadline`.
+    /// [`crate::clock::Clock`]. Returns `None` if there is no deadline, or if this timer will end the poll, which it
+    /// may do before `deadline`.
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
         let remaining = until(now, deadline);
-        let is_set = now < self.fires_at && self.fires_at <= deadline;
-        if remaining.is_zero() || !is_set && !self.set_after(remaining) {
+        let fires_in_time = now < self.fires_at && self.fires_at <= deadline;
+        if remaining.is_zero() || !fires_in_time && !self.set_after(remaining) {
             return Some(remaining);
         }
-        if !is_set {
+        if !fires_in_time {
             self.fires_at = deadline;
         }
         None
@@ -125,12 +126,12 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn the_timer_stays_set_for_later_deadlines_and_is_reset_for_earlier_ones() {
+    fn the_timer_stays_set_for_later_deadlines_and_is_set_again_for_earlier_ones() {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
         let now = clock.now();
         let (soon, later) = (now + Span::millis(5), now + Span::secs(1000));
-        for (deadline, set) in [(later, later), (soon, soon), (later, soon)] {
-            assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, set));
+        for (deadline, expected) in [(later, later), (soon, soon), (later, soon)] {
+            assert_eq!((timer.timeout(now, Some(deadline)), timer.fires_at), (None, expected));
         }
         poll.poll(&mut events, None).unwrap();
         assert!(!events.is_empty(), "the timer fires before the last deadline");

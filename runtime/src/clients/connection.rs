@@ -31,13 +31,13 @@ pub(super) struct Connection {
     pub(super) pipe: Pipe,
     pub(super) protocol: Protocol,
     pub(super) address: SocketAddr,
-    /// Who the client is: its address, the common name in its verified certificate, and its self-reported program.
+    /// Who the client is: its address, the common name in its verified certificate, and the program name it reports.
     pub(super) caller: Caller,
-    /// The scope of the listener that accepted the connection.
+    /// Which requests are allowed at the listener that accepted the connection.
     pub(super) listener_scope: Scope,
     /// The connection was accepted although the connection limit was reached.
     pub(super) is_surplus: bool,
-    /// See [`iosdb_gateway::Gateway::is_identified`].
+    /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See [`iosdb_gateway::Gateway::is_identified`].
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
@@ -49,8 +49,8 @@ pub(super) struct Connection {
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
-    /// The bytes charged to the memory budget for this connection, and how many of them count toward the limit for
-    /// unidentified connections.
+    /// First, the bytes charged to the memory budget for this connection. Second, how many of those bytes also count
+    /// toward the memory limit for unidentified connections.
     pub(super) charged_bytes: (usize, usize),
 }
 
@@ -99,8 +99,8 @@ impl Connection {
         if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
     }
 
-    /// Whether the connection is within the limit on connections, and has sent a native request or the head of an HTTP
-    /// request.
+    /// Whether the client has sent a native request or the head of an HTTP request. A surplus connection never counts
+    /// as identified.
     pub(super) fn is_identified(&self) -> bool {
         match &self.protocol {
             Protocol::Unknown(_) => false,
@@ -110,7 +110,7 @@ impl Connection {
         }
     }
 
-    /// Whether the client has to read responses before more of its requests are read.
+    /// Whether the member has stopped reading requests until the client reads its responses.
     pub(super) fn has_backpressure(&self) -> bool {
         self.pipe.queued() > BACKPRESSURE_THRESHOLD || matches!(self.protocol, Protocol::Http { is_paused: true })
     }

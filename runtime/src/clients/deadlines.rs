@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// At most one deadline per connection.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
-    /// Both fields hold the same deadlines.
+    /// This field and `by_time` hold the same deadlines.
     by_connection: BTreeMap<ConnectionId, Time>,
     by_time: BTreeSet<(Time, ConnectionId)>,
 }

@@ -8,8 +8,8 @@
 //! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
 //! methods in this file are the interface for the event loop, and exchange only [seam](crate::seam) types with it.
 //!
-//! Peers are served first in every loop iteration. To keep iterations short, each one limits how many connections it
-//! accepts or closes, and how much it [reads](receive).
+//! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
+//! connections it accepts or closes, and how much it [reads](receive).
 
 mod connection;
 mod deadlines;
@@ -94,7 +94,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Starts passing requests to the node.
+    /// Records that the node is open, and starts passing requests to it.
     pub(crate) fn open(&mut self) {
         self.is_open = true;
     }
@@ -123,7 +123,7 @@ impl Clients {
         listeners.chain(others).flatten().min()
     }
 
-    /// Whether [`Clients::serve`] has work to do, and how detailed a node status it needs for that.
+    /// How much detail [`Clients::serve`] needs in the status of the node; `None` if `serve` has no work to do.
     pub(crate) fn needs_status(&self, now: Time) -> Option<Detail> {
         if self.router.needs_diagnostics() {
             return Some(Detail::Diagnostics);
@@ -131,14 +131,14 @@ impl Clients {
         (self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)).then_some(Detail::Basic)
     }
 
-    /// Advances the HTTP and gRPC requests. This method and those below append requests for the node to `inputs`.
+    /// Advances the HTTP and gRPC requests. Here and below, whatever the node must process is appended to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         if let Some(diagnostics) = status.diagnostics {
             let reload_failures = self.tls_status().map_or(0, |tls| tls.reload_failures);
             self.router.render_pages(&mut self.gateway, &diagnostics, reload_failures);
         }
-        let member = &status.member.status;
-        let follows_other_member = member.leader.is_some_and(|leader| leader != member.node);
+        let own_status = &status.member.status;
+        let follows_other_member = own_status.leader.is_some_and(|leader| leader != own_status.node);
         self.gateway.turn(now, status.member);
         self.router.route(now, &mut self.gateway, follows_other_member);
         self.gateway.take_inputs(inputs);
@@ -220,14 +220,14 @@ impl Clients {
         connection.active_at = now;
         connection.pipe.finish();
         mark_unsent(&mut self.unsent, id, connection);
-        self.release(id, &protocol, inputs);
+        self.end_requests(id, &protocol, inputs);
     }
 
     /// Closes a connection at once.
     fn close(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
         self.report_handshake(now, id);
         let Some(connection) = self.table.remove(id) else { return };
-        self.release(id, &connection.protocol, inputs);
+        self.end_requests(id, &connection.protocol, inputs);
         let address = connection.address;
         if connection.is_identified() || connection.is_surplus {
             tracing::debug!(connection = id.0, %address, why, "client gone");
@@ -236,8 +236,8 @@ impl Clients {
         }
     }
 
-    /// Ends the requests of a connection.
-    fn release(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
+    /// Tells the node or the gateway that a connection is closed, which ends its requests.
+    fn end_requests(&mut self, id: ConnectionId, protocol: &Protocol, inputs: &mut VecDeque<Input>) {
         match protocol {
             Protocol::Native(native) if native.is_known_to_node => {
                 inputs.push_back(Input::ClientClosed { connection: id })

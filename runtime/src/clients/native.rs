@@ -15,7 +15,7 @@ pub(super) enum Admission {
     /// The connection exceeds the limit on connections. Only status requests pass, so that a client can find another
     /// member, and an operator can diagnose the overload.
     StatusOnly,
-    /// The node is not open yet.
+    /// No request passes, because the node is not open yet.
     Nothing,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Native {
     pub(super) is_known_to_node: bool,
     /// The node has been told that this connection is under backpressure.
     is_backpressure_reported: bool,
-    /// When the current upload of request data began. It is reset whenever the client gets a progress report.
+    /// While a request is only partly received: when the upload began, or when the client last got a progress report.
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
@@ -62,8 +62,8 @@ impl Native {
         Ok(())
     }
 
-    /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its data is
-    /// arriving; otherwise the client would time out and send it again.
+    /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its request is
+    /// arriving; otherwise the client would time out and send the request again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
         let mut push =
             |response| pipe.push(Encoder::default().encode_for_one(&response).expect("the response is short"));
@@ -80,15 +80,15 @@ impl Native {
     pub(super) fn report_backpressure(
         &mut self,
         connection: ConnectionId,
-        is_full: bool,
+        has_backpressure: bool,
         inputs: &mut VecDeque<Input>,
     ) {
-        if self.is_known_to_node && self.is_backpressure_reported != is_full {
-            self.is_backpressure_reported = is_full;
+        if self.is_known_to_node && self.is_backpressure_reported != has_backpressure {
+            self.is_backpressure_reported = has_backpressure;
             // This input goes before all queued requests, so that the node stops answering them at once. It goes after
             // earlier `FlowControl` inputs, to keep those in order.
             let position = inputs.iter().take_while(|input| matches!(input, Input::FlowControl { .. })).count();
-            inputs.insert(position, Input::FlowControl { connection, open: !is_full });
+            inputs.insert(position, Input::FlowControl { connection, open: !has_backpressure });
         }
     }
 
@@ -98,8 +98,8 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. An inquiry about a pending request counts too: if it were refused,
-/// the client would conclude that a later attempt of the request itself was refused.
+/// Whether a request only asks for status. An inquiry about a pending request counts too: a refusal of the inquiry
+/// would carry the key of the pending request, so the client would take it for the refusal of a later attempt.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
@@ -107,8 +107,8 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
-/// The refusal to send instead of a read response that exceeds the frame limit. There is none for a write: it was
-/// already executed, so its client gets no response and reports an unknown outcome.
+/// The refusal to send instead of a read response that exceeds the frame limit. There is none for a write: the write
+/// was already executed, so its client gets no response and reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {
         (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {

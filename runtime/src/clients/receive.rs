@@ -15,7 +15,8 @@ use std::collections::VecDeque;
 
 /// Maximum bytes read from all clients in one loop iteration. The last read or io_uring batch may overshoot it.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
-/// Maximum number of deadlines handled in one loop iteration: many connections may have been opened at the same time.
+/// Maximum number of deadlines handled in one loop iteration. Connections that were opened together, and there may be
+/// many, also time out together.
 const DEADLINES_PER_TURN: usize = 64;
 
 impl Clients {
@@ -32,7 +33,7 @@ impl Clients {
                 None => self.table.schedule(id, &self.gateway),
             }
         }
-        self.read_all(now, inputs);
+        self.read_round_robin(now, inputs);
     }
 
     fn accept(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
@@ -57,7 +58,7 @@ impl Clients {
     }
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
-    fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+    fn read_round_robin(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let (mut budget, mut remaining, mut deferred) = (READ_BYTES_PER_TURN, self.readable.len(), Vec::new());
         while remaining > 0 && budget > 0 {
             let batch_size = remaining.min(BATCH_MAX);
@@ -78,12 +79,13 @@ impl Clients {
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
-    /// Reads from one connection. `index` is its position in the last io_uring batch. The error says why to close it.
+    /// Reads from one connection. `batch_index` is its position in the last io_uring batch. An error is the reason to
+    /// close the connection.
     fn read(
         &mut self,
         now: Time,
         id: ConnectionId,
-        index: usize,
+        batch_index: usize,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
@@ -100,7 +102,7 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        match self.read_socket(now, id, index, budget, inputs) {
+        match self.read_socket(now, id, batch_index, budget, inputs) {
             Ok(()) => {}
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
@@ -127,13 +129,13 @@ impl Clients {
         Ok(self.table.charge(id)?)
     }
 
-    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, the
-    /// bytes that this iteration may still read.
+    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, which is
+    /// how many bytes this iteration may still read.
     fn read_socket(
         &mut self,
         now: Time,
         id: ConnectionId,
-        index: usize,
+        batch_index: usize,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
@@ -161,7 +163,7 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_with_budget(io_batch.received(index), budget, scratch, |bytes| {
+        let result = pipe.read_with_budget(io_batch.received(batch_index), budget, scratch, |bytes| {
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)
         });

@@ -40,7 +40,7 @@ impl Clients {
             Encoded::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
         };
         if let Err(why) = Table::check_queue_capacity(connection, length) {
-            // Drop the connection's other requests, because nobody would read their responses.
+            // The connection is about to be closed, so drop its other requests: nobody could read their responses.
             inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == to));
             return self.close(now, to, why, inputs);
         }
@@ -80,7 +80,8 @@ impl Clients {
         }
     }
 
-    /// Sends on one connection. `batched` is the result of a batched write. The error says why to close the connection.
+    /// Sends on one connection. `batched` is the result of a batched write. An error is the reason to close the
+    /// connection.
     fn send(
         &mut self,
         now: Time,
@@ -101,13 +102,13 @@ impl Clients {
                 break;
             }
         }
-        let (is_full, is_drained) = (connection.has_backpressure(), connection.pipe.queued() == 0);
+        let (has_backpressure, is_drained) = (connection.has_backpressure(), connection.pipe.queued() == 0);
         match &mut connection.protocol {
-            Protocol::Native(native) => native.report_backpressure(id, is_full, inputs),
+            Protocol::Native(native) => native.report_backpressure(id, has_backpressure, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
-                // While reading is paused, no read detects that the client has disconnected, and its call may never
-                // finish. So check for the disconnect here.
+                // While reading is paused, no read detects that the client has disconnected, and the client's call may
+                // never finish. So check for the disconnect here.
                 if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }

@@ -1,20 +1,22 @@
-//! The table of client connections, with all their limits: number, timeouts and memory. It covers every address and
+//! The table of client connections, with the limits on their number, time and memory. It covers every listener and
 //! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
-//! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
-//! none, the new connection is *surplus*, and is closed soon. It may ask for status, health and metrics; its other
-//! requests are refused as overloaded. So probes and operators are answered under any load.
+//! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
+//! native protocol. If none can be replaced, the new connection is *surplus*, and is closed soon. Until then it may ask
+//! for status, health and metrics; its other requests are refused as overloaded. So probes and operators are answered
+//! under any load.
 //!
-//! The `metrics` address gets only a small share of the limit, because untrusted hosts might reach it. Connections
-//! beyond that share are surplus. Connections to this address are also the first to be closed when memory is short.
+//! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
+//! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
+//! closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
 //! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. The gateway sets the timeouts of HTTP
 //! connections.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
-//! queue up; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
-//! after each loop iteration. Above that, the connections that hold the most memory are closed.
+//! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
+//! together hold at most [`ClientLimits::memory`]. If they hold more, those that hold the most memory are closed.
 
 use super::{
     connection::{Connection, Protocol},
@@ -56,7 +58,7 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Maximum bytes of unsent responses for one native client. A single response may be longer.
+/// Maximum bytes of unsent responses for one native client. A longer response is allowed if nothing else is queued.
 const QUEUE_MAX: usize = 8 << 20;
 /// Unidentified connections may together hold one sixteenth of the memory budget, so that a flood of garbage
 /// takes no memory from identified clients.
@@ -115,7 +117,8 @@ pub(super) struct Table {
     /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
     /// request extends the timeout.
     deadlines: Deadlines,
-    /// The sums of [`Connection::charged_bytes`].
+    /// This field and `unidentified_memory` are the sums, over all connections, of the two numbers in
+    /// [`Connection::charged_bytes`].
     memory: usize,
     unidentified_memory: usize,
     refusals: Refusals,
@@ -176,14 +179,14 @@ impl Table {
         if self.has_room() && self.is_below_share(scope) {
             return None;
         }
-        self.evict(now, scope, gateway).or_else(|| {
+        self.pick_to_evict(now, scope, gateway).or_else(|| {
             let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
             Some((*oldest, "it is the oldest connection above the limit"))
         })
     }
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
-    fn evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+    fn pick_to_evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_room() || !self.is_below_share(scope) {
             return None;
         }
@@ -260,10 +263,10 @@ impl Table {
         id: ConnectionId,
         gateway: &Gateway,
     ) -> Option<(ConnectionId, Reason)> {
-        let waiting = self
+        let surplus = self
             .get(id)
             .filter(|connection| connection.is_surplus && !matches!(connection.protocol, Protocol::Closing { .. }))?;
-        self.evict(now, waiting.listener_scope, gateway)
+        self.pick_to_evict(now, surplus.listener_scope, gateway)
     }
 
     /// Makes a surplus connection an ordinary one if there is room now. Returns whether it was promoted.
@@ -314,16 +317,16 @@ impl Table {
         self.deadlines.set(id, self.timeout(id, gateway).map(|(at, _)| at));
     }
 
-    /// When a connection times out if nothing happens.
+    /// When a connection times out if nothing happens, and the reason to log then.
     pub(super) fn timeout(&self, id: ConnectionId, gateway: &Gateway) -> Option<(Time, Reason)> {
-        let (connection, idle) = (self.get(id)?, self.limits.idle);
+        let (connection, idle_limit) = (self.get(id)?, self.limits.idle);
         let after = |timeout, reason| Some((connection.active_at + timeout, reason));
         match connection.protocol {
             _ if !connection.is_identified() => {
                 Some((connection.identify_deadline, "it sent no complete request in time"))
             }
-            Protocol::Native(_) if idle == Span::ZERO => None,
-            Protocol::Native(_) => after(idle, "it was idle for too long"),
+            Protocol::Native(_) if idle_limit == Span::ZERO => None,
+            Protocol::Native(_) => after(idle_limit, "it was idle for too long"),
             _ if connection.pipe.queued() > 0 => after(SEND_TIMEOUT, "it does not read its responses"),
             Protocol::Closing { .. } => after(CLOSE_TIMEOUT, "its last response is sent"),
             _ => gateway.deadline_of(id).map(|at| (at, "it was idle, or its request took too long")),
@@ -348,7 +351,7 @@ impl Table {
         if queued > 0 && queued + length > QUEUE_MAX { Err("it does not read its responses") } else { Ok(()) }
     }
 
-    /// Records the bytes that a connection holds now.
+    /// Records the bytes that a connection holds now. An error is the reason to close the connection.
     pub(super) fn charge(&mut self, id: ConnectionId) -> Result<(), Reason> {
         let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
         let bytes = connection.memory();

@@ -23,8 +23,8 @@ pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// The percentage of a limit above which a warning begins.
 const WARN_PERCENT: u64 = 80;
 /// This many unplanned elections in ten minutes cause a warning. A healthy cluster elects only after a failure.
-const ELECTIONS_MAX: u64 = 5;
-/// A disk is nearly full if its free space is below both this many bytes and a tenth of its size.
+const MANY_ELECTIONS_MIN: u64 = 5;
+/// A disk is nearly full if less than this many bytes are free, and also less than a tenth of the disk's size.
 const DISK_FREE_MIN: u64 = 10 << 30;
 /// How many seconds before a certificate expires the warning begins. This period is capped at a fifth of the
 /// certificate's lifetime.
@@ -213,7 +213,7 @@ fn commits_stalled(report: &Report) -> Option<String> {
 
 fn many_elections(report: &Report) -> Option<String> {
     let (elections, minutes) = (report.host.recent_elections, Host::ELECTIONS_PERIOD.0 / 60_000_000_000);
-    (elections >= ELECTIONS_MAX)
+    (elections >= MANY_ELECTIONS_MIN)
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
 }
 
@@ -232,9 +232,9 @@ fn listens_on_loopback(report: &Report) -> Option<String> {
 
 // ---- Limits.
 
-/// The first of these amounts for which `holds` is true, formatted like `5 of at most 6 batches`.
-fn describe_first_matching(amounts: &[(Utilization, &str)], holds: impl Fn(&Utilization) -> bool) -> Option<String> {
-    let (Utilization { used, limit }, unit) = amounts.iter().find(|(utilization, _)| holds(utilization))?;
+/// The first of these amounts for which `is_match` is true, formatted like `5 of at most 6 batches`.
+fn describe_first_matching(amounts: &[(Utilization, &str)], is_match: impl Fn(&Utilization) -> bool) -> Option<String> {
+    let (Utilization { used, limit }, unit) = amounts.iter().find(|(utilization, _)| is_match(utilization))?;
     Some(format!("{used} of at most {limit} {unit}"))
 }
 
@@ -266,7 +266,7 @@ fn quota_exceeded(report: &Report) -> Option<String> {
 fn quota_nearly_full(report: &Report) -> Option<String> {
     let is_near = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
     describe_first_matching(&[(report.usage.state, "bytes")], is_near)
-        .map(|it| format!("the store is nearly full: it holds {it}"))
+        .map(|amount| format!("the store is nearly full: it holds {amount}"))
 }
 
 fn alarm(report: &Report) -> Option<String> {
@@ -333,9 +333,9 @@ fn certificate_invalid(report: &Report) -> Option<String> {
 
 fn certificate_expiring(report: &Report) -> Option<String> {
     let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
-    let warning = EXPIRY_WARNING_SECONDS.min(not_after.saturating_sub(not_before) / 5);
-    let left = not_after.checked_sub(now).filter(|left| *left < warning)?;
-    Some(format!("its TLS certificate expires within {} h", left.div_ceil(3600).max(1)))
+    let warning_period = EXPIRY_WARNING_SECONDS.min(not_after.saturating_sub(not_before) / 5);
+    let seconds_left = not_after.checked_sub(now).filter(|left| *left < warning_period)?;
+    Some(format!("its TLS certificate expires within {} h", seconds_left.div_ceil(3600).max(1)))
 }
 
 fn certificate_rejected(report: &Report) -> Option<String> {

@@ -45,8 +45,8 @@ impl Monitor {
         self.next_check
     }
 
-    /// Has this condition logged at once, instead of after two checks. Call it when the condition has made the member
-    /// refuse a request.
+    /// Makes a check due at once, which logs this condition without waiting for a second check. Call it when the
+    /// condition has made the member refuse a request.
     pub(crate) fn log_promptly(&mut self, condition: &Condition) {
         let found = ALL.iter().zip(&mut self.states).find(|(known, _)| known.name == condition.name);
         if let Some((_, state)) = found.filter(|(_, state)| state.consecutive_checks < 2) {
@@ -77,8 +77,8 @@ impl Monitor {
         }
         self.refusals.push_back(total);
         let applied = report.status.applied;
-        let unchanged = self.commit_wait_start.filter(|(index, _)| *index == applied);
-        self.commit_wait_start = has_pending_writes(report).then(|| unchanged.unwrap_or((applied, now)));
+        let ongoing_wait = self.commit_wait_start.filter(|(index, _)| *index == applied);
+        self.commit_wait_start = has_pending_writes(report).then(|| ongoing_wait.unwrap_or((applied, now)));
         self.log(now, report);
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The next attempt starts from the beginning and finds whatever the previous attempt left. Three rules make that work:
 //! - Each step is idempotent.
-//! - The names of the directory and of its ancestors are durable before an identity exists. A directory may exist
-//!   although the sync of its parent was interrupted, so the parents of existing directories are synced too.
+//! - The names of the directory and of its ancestors are durable before an identity exists. An earlier attempt
+//!   may have created a directory but not synced its parent, so the parents of existing directories are synced too.
 //! - The identity is written to a temporary file and renamed, so it appears atomically. Once it exists, the directory
 //!   counts as formatted.
 
@@ -46,8 +46,8 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     steps
 }
 
-/// The steps that create missing subdirectories. They need no sync of their own: no file is created in them before
-/// [`mark`] or the opening of the data directory has synced their names.
+/// The steps that create missing subdirectories. They need no sync of their own: no file is created in them until
+/// their names have been synced, either by [`mark`] or when the data directory is opened.
 pub(super) fn subdirectories(path: &Path) -> [Step; 2] {
     [LOG, SNAPSHOTS].map(|name| Step::CreateDirectory(path.join(name), 0o700))
 }
@@ -64,8 +64,8 @@ pub(super) fn identity(path: &Path, content: Vec<u8>) -> [Step; 3] {
 }
 
 fn sync(directory: &Path) -> Step {
-    let is_current = directory.as_os_str().is_empty();
-    Step::Sync(if is_current { PathBuf::from(".") } else { directory.to_owned() })
+    let is_working_directory = directory.as_os_str().is_empty();
+    Step::Sync(if is_working_directory { PathBuf::from(".") } else { directory.to_owned() })
 }
 
 impl Step {

@@ -2,8 +2,8 @@
 //!
 //! Files get owner-only permissions, so a service cannot start with files that root has left in its directory.
 //! Therefore root is not allowed to run a member in the directory of another user. Root may run one-off commands there,
-//! such as a restore, because the owner might be unable to run them (a systemd dynamic user, for example). These
-//! commands make that user the owner of the files that they write.
+//! such as a restore, because the owner might be unable to run them, for example if it is a systemd dynamic user. Such
+//! a command transfers the files that it writes to the owner of the directory.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
 use rustix::{
@@ -62,8 +62,8 @@ impl Owner {
         }
     }
 
-    /// Changes the owner of the files. The user could replace files with symbolic links meanwhile. So this function
-    /// uses directory handles, and touches only the names that a member creates.
+    /// Does the work of [`Owner::chown_directory`]. The new owner could replace files with symbolic links meanwhile. So
+    /// this function uses directory handles, and touches only the names that a member creates.
     fn change_owner(self, data: &Path) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
         let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
@@ -92,9 +92,9 @@ impl Owner {
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let number = self.user.to_string();
-        let line = users.lines().find(|line| line.split(':').nth(2) == Some(&number));
-        write!(f, "user {}", line.and_then(|line| line.split(':').next()).unwrap_or(&number))
+        let user_id = self.user.to_string();
+        let line = users.lines().find(|line| line.split(':').nth(2) == Some(&user_id));
+        write!(f, "user {}", line.and_then(|line| line.split(':').next()).unwrap_or(&user_id))
     }
 }
 

@@ -12,10 +12,10 @@ use iosdb_store::Store;
 use std::collections::BTreeSet;
 
 const N0: NodeId = NodeId(0);
-const GENESIS: u64 = 7;
+const GENESIS_HASH: u64 = 7;
 
 fn make(path: &Path) -> Result<Directory, DirectoryError> {
-    Directory::create(path, N0, GENESIS)
+    Directory::create(path, N0, GENESIS_HASH)
 }
 
 fn configuration() -> Configuration {
@@ -39,19 +39,19 @@ fn refusal(result: Result<Directory, DirectoryError>) -> String {
 fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("n0");
-    for refused in ["does not exist", "is empty"] {
+    for reason in ["does not exist", "is empty"] {
         let message = refusal(Directory::open(&path));
-        assert!(message.contains(refused) && message.contains("refuses it with an empty directory"), "{message}");
+        assert!(message.contains(reason) && message.contains("refuses it with an empty directory"), "{message}");
         drop(make(&path).unwrap());
     }
     drop(make(&path).expect("an interrupted init may be repeated"));
     make(&path).unwrap().format(identity()).unwrap();
     assert!(refusal(make(&path)).contains("Formatting it would destroy that"), "for a member of another cluster");
-    let held = Directory::open(&path).unwrap();
+    let lock_holder = Directory::open(&path).unwrap();
     let second = refusal(Directory::open(&path));
     assert!(second.contains(&format!("in use by another process (pid {})", std::process::id())), "{second}");
     assert!(refusal(Directory::lock_for_removal(&path)).contains("Stop that one first: kill "));
-    drop(held);
+    drop(lock_holder);
     drop(Directory::lock_for_removal(&path).unwrap());
     Directory::open(&path).unwrap().mark_forgetful().unwrap();
     assert!(refusal(Directory::open(&path)).contains("cannot rejoin"));
@@ -61,13 +61,13 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
 #[expect(clippy::disallowed_methods, reason = "another process holds the lock meanwhile")]
 fn opening_waits_for_the_lock_of_an_exiting_process() {
     let parent = tempfile::tempdir().unwrap();
-    let held = make(parent.path()).unwrap();
-    let exiting_holder = thread::spawn(move || {
+    let lock_holder = make(parent.path()).unwrap();
+    let exiting_thread = thread::spawn(move || {
         thread::sleep(LOCK_TIMEOUT / 15);
-        drop(held);
+        drop(lock_holder);
     });
     make(parent.path()).unwrap();
-    exiting_holder.join().unwrap();
+    exiting_thread.join().unwrap();
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
 }
 
 #[test]
-fn the_parent_of_every_directory_made_is_synced() {
+fn the_parent_of_every_created_directory_is_synced() {
     for path in ["/x/a/b/c/n0", "x/a/n0", "n0", "./n0/.", "../n0"] {
         let data: PathBuf = Path::new(path).components().collect();
         let steps =
@@ -210,7 +210,7 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
 }
 
 #[test]
-fn a_backup_is_restored_after_an_interruption_and_never_over_data() {
+fn a_restore_can_be_repeated_after_an_interruption_but_never_overwrites_data() {
     let root = tempfile::tempdir().unwrap();
     let restore = || {
         let state = Machine::new(Store::default(), configuration().session_ttl());

@@ -7,9 +7,9 @@
 //! earlier byte unchanged. So wherever the rewrite is torn, between sectors or within one, the old bytes read the same;
 //! only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
 //! rewrites a sector, the sector may become unreadable, together with the old records in it. Recovery recognizes a
-//! damaged record by its id slot, a second copy of its header, and repairs it from peers. But unless `seal = "eager"`,
-//! the newest records have no id slots yet, so recovery mistakes their damage for a torn write. Writes through the page
-//! cache have the same risk, because they rewrite whole pages.
+//! damaged record by its id slot, which is a second copy of the record's header, and repairs the record from peers. But
+//! unless `seal = "eager"`, the newest records have no id slots yet, so recovery mistakes their damage for a torn
+//! write. Writes through the page cache have the same risk, because they rewrite whole pages.
 
 use crate::directory::Folder;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 /// Alignment of offsets, lengths and memory. A device with larger blocks refuses the first read.
 const BLOCK_BYTES: usize = 4096;
 /// Maximum bytes written with one system call.
-const WRITE_MAX: usize = 1 << 20;
+const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Number of partial blocks kept: the end of a segment's records and the end of its id slots.
 const PARTIAL_BLOCKS_MAX: usize = 2;
 
@@ -40,7 +40,7 @@ impl DirectFile {
     pub(super) fn open(folder: &Folder, id: FileId) -> io::Result<Self> {
         let file = open(folder, id)?;
         let length = file.metadata()?.len();
-        let mut buffer = AlignedBuffer::new(WRITE_MAX);
+        let mut buffer = AlignedBuffer::new(WRITE_BYTES_MAX);
         // Some devices report unsupported alignment only on the first read or write.
         file.read_at(&mut buffer.bytes()[..BLOCK_BYTES], 0)?;
         Ok(Self { file, length: length - length % BLOCK_BYTES as u64, buffer, partial_blocks: Vec::new() })
@@ -51,18 +51,19 @@ impl DirectFile {
         writes.iter().all(|write| end(write) <= self.length)
     }
 
-    /// Drops the cached partial blocks, because the next write goes through the page cache.
+    /// Drops the kept partial blocks. Call it before a write through the page cache, which may change them.
     pub(super) fn evict(&mut self) {
         self.partial_blocks.clear();
     }
 
-    /// Writes adjacent pieces. `cached` is the same file, opened without `O_DIRECT`. It is used to read the rest of a
-    /// partly written block. That block is usually in the page cache, from when the file was zeroed or read for reuse.
-    pub(super) fn write_run(&mut self, cached: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
+    /// Writes `run`, a list of adjacent pieces. `buffered` is the same file, opened without `O_DIRECT`. It is used to
+    /// read the rest of a block that the run covers only in part. That block is usually in the page cache, from when
+    /// the file was zeroed or read for reuse.
+    pub(super) fn write_run(&mut self, buffered: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first_block, last_block) = (begin - begin % BLOCK_BYTES as u64, end - end % BLOCK_BYTES as u64);
-        let head = if begin > first_block { self.read_block(cached, first_block)? } else { [0; BLOCK_BYTES] };
-        let mut partial = if end > last_block { self.read_block(cached, last_block)? } else { [0; BLOCK_BYTES] };
+        let head = if begin > first_block { self.read_block(buffered, first_block)? } else { [0; BLOCK_BYTES] };
+        let mut tail = if end > last_block { self.read_block(buffered, last_block)? } else { [0; BLOCK_BYTES] };
         self.partial_blocks.retain(|(at, _)| !(first_block..=last_block).contains(at));
 
         let image = self.buffer.bytes();
@@ -71,21 +72,21 @@ impl DirectFile {
         for (_, bytes) in run {
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (fitting, overflow) = rest.split_at(rest.len().min(WRITE_MAX - filled));
+                let (fitting, overflow) = rest.split_at(rest.len().min(WRITE_BYTES_MAX - filled));
                 image[filled..filled + fitting.len()].copy_from_slice(fitting);
                 (filled, rest) = (filled + fitting.len(), overflow);
-                if filled == WRITE_MAX {
+                if filled == WRITE_BYTES_MAX {
                     self.file.write_all_at(image, at)?;
-                    (at, filled) = (at + WRITE_MAX as u64, 0);
+                    (at, filled) = (at + WRITE_BYTES_MAX as u64, 0);
                 }
             }
         }
         if end > last_block {
-            let (from, used_in_block) = ((last_block - at) as usize, (end - last_block) as usize);
-            image[filled..from + BLOCK_BYTES].copy_from_slice(&partial[used_in_block..]);
-            partial.copy_from_slice(&image[from..from + BLOCK_BYTES]);
-            self.partial_blocks.push((last_block, partial));
-            filled = from + BLOCK_BYTES;
+            let (tail_start, used_in_block) = ((last_block - at) as usize, (end - last_block) as usize);
+            image[filled..tail_start + BLOCK_BYTES].copy_from_slice(&tail[used_in_block..]);
+            tail.copy_from_slice(&image[tail_start..tail_start + BLOCK_BYTES]);
+            self.partial_blocks.push((last_block, tail));
+            filled = tail_start + BLOCK_BYTES;
         }
         if self.partial_blocks.len() > PARTIAL_BLOCKS_MAX {
             self.partial_blocks.remove(0);
@@ -94,12 +95,12 @@ impl DirectFile {
     }
 
     /// Reads a block from the kept partial blocks, or else through the page cache.
-    fn read_block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK_BYTES]> {
-        if let Some((_, block)) = self.partial_blocks.iter().find(|(partial, _)| *partial == at) {
+    fn read_block(&self, buffered: &File, at: u64) -> io::Result<[u8; BLOCK_BYTES]> {
+        if let Some((_, block)) = self.partial_blocks.iter().find(|(offset, _)| *offset == at) {
             return Ok(*block);
         }
         let mut block = [0; BLOCK_BYTES];
-        cached.read_exact_at(&mut block, at)?;
+        buffered.read_exact_at(&mut block, at)?;
         Ok(block)
     }
 }

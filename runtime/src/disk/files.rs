@@ -23,12 +23,12 @@ use std::{
 
 /// Minimum and maximum size of the pieces in which a new file is zeroed. The file is synced after each piece, so that
 /// the sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
-/// [`PIECE_TIME_MAX`].
+/// [`FAST_PIECE_TIME`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
-const PIECE_TIME_MAX: Span = Span::millis(25);
+const FAST_PIECE_TIME: Span = Span::millis(25);
 /// The time limit for filling a file with zeros. After this time the rest of the file is only allocated. Written zeros
-/// make later syncs faster, because those syncs need not change the file's extents. But a disk that exceeds this limit
-/// would gain little from them, and would keep the log waiting for its next segment.
+/// make later syncs faster, because those syncs need not change the file's extents. But on a disk that exceeds this
+/// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 
 /// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
@@ -100,19 +100,19 @@ impl Files {
         }
     }
 
-    /// Performs an operation. `Err` means a transient error: retry the same operation until it succeeds. To the core
-    /// this looks like a slow disk.
+    /// Performs an operation. `Err` means a transient error: the caller should retry the same operation until it
+    /// succeeds. To the core this looks like a slow disk.
     ///
     /// *Why a retry is safe.* An operation is retried as a whole: all its data is written and synced again. So a
     /// successful sync covers all of it, including what a failed sync dropped from the page cache. All data that the
     /// journal relies on was synced before, and a file has only one operation at a time. An I/O error is different: it
-    /// may have damaged existing data, so it is never retried.
+    /// may have damaged existing data, so the operation is never retried.
     pub(super) fn attempt(&self, action: &DiskAction) -> Result<DiskResult, Storage> {
         if let DiskAction::Read { file, offset, length } = action {
             return Ok(self.read(*file, *offset, *length));
         }
-        let blocked = if self.health.is_blocked() { self.health.state().block_reason.clone() } else { None };
-        let result = match blocked {
+        let block_reason = if self.health.is_blocked() { self.health.state().block_reason.clone() } else { None };
+        let result = match block_reason {
             Some(cause) => Err(cause),
             None => self.execute(action).map_or_else(|error| self.classify(action, &error), |()| Ok(DiskResult::Done)),
         };
@@ -135,7 +135,7 @@ impl Files {
         }
     }
 
-    /// Decides whether an error is permanent or transient.
+    /// Decides whether an error is transient (`Err`, to be retried) or is reported to the core as a failure (`Ok`).
     fn classify(&self, action: &DiskAction, error: &io::Error) -> Result<DiskResult, Storage> {
         let file = action.file();
         if is_shortage(error) {
@@ -166,8 +166,8 @@ impl Files {
         }
     }
 
-    /// Returns `Some` if a failed read should be logged. Logging is rate-limited, because peers repeat such reads
-    /// often.
+    /// Counts a failed read. If it should be logged, returns the number of suppressed log lines. Logging is
+    /// rate-limited, because peers repeat such reads often.
     fn record_failed_read(&self) -> Option<u64> {
         self.health.state().failed_reads.record(Clock::default().now())
     }
@@ -196,8 +196,8 @@ impl Files {
         if file.metadata()?.len() > size {
             file.set_len(size)?;
         }
-        // The file is opened without `O_DSYNC` and synced explicitly, because making many small pieces durable one by
-        // one would take much longer.
+        // The file is opened without `O_DSYNC` and synced explicitly, because making each of the many small writes
+        // durable on its own would take much longer.
         file.write_all(head)?;
         let mut clock = Clock::default();
         self.write_zeros(&mut file, head.len() as u64..size, || clock.now())?;
@@ -218,16 +218,16 @@ impl Files {
             zeros[..piece].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
-            if clock().since(piece_start) < PIECE_TIME_MAX {
+            if clock().since(piece_start) < FAST_PIECE_TIME {
                 piece_max = (2 * piece_max).min(*ZERO_PIECE_SIZES.end());
             }
         }
         Ok(())
     }
 
-    /// Reuses a file under a new name, with a new head. Its blocks are already allocated and its pages cached, so
-    /// this is much cheaper than creating a file, although the file is read once. If the operation fails, the file gets
-    /// its old name back and the operation can be repeated.
+    /// Reuses a file under a new name, with a new head. The file's blocks are already allocated and its pages cached,
+    /// so this is much cheaper than creating a file, although the whole file is read once as a check. If the operation
+    /// fails, the file gets its old name back and the operation can be repeated.
     ///
     /// A write that ends within a block has to read the rest of that block in order to preserve it. So a file with
     /// an unreadable part is not reused, but replaced by a new one.
@@ -336,7 +336,7 @@ impl Files {
         Ok(OpenFile { file, direct: direct.ok(), inode })
     }
 
-    /// Closes a file that is about to be created, renamed or removed.
+    /// Closes a file that is about to be created, renamed or removed, and stops expecting it to exist.
     fn evict(&self, id: FileId) {
         let mut state = self.health.state();
         state.open_files.retain(|(open, _)| *open != id);

@@ -11,8 +11,8 @@ use std::{
     },
 };
 
-/// How long a disk is reported as full after an operation failed for lack of space. It is longer than the interval at
-/// which blocked operations are retried.
+/// How long a disk is reported as full after an operation failed for lack of space. This is longer than the interval
+/// at which blocked operations are retried.
 const FULL_REPORT_DURATION: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
@@ -68,11 +68,11 @@ impl DiskHealth {
     }
 
     /// Records the result of a check by the watcher thread. Returns whether writes became blocked or unblocked.
-    pub(super) fn record_check(&self, now: Time, blocked: Option<Storage>) -> bool {
-        let was_blocked = self.is_blocked.swap(blocked.is_some(), Ordering::AcqRel);
+    pub(super) fn record_check(&self, now: Time, block_reason: Option<Storage>) -> bool {
+        let was_blocked = self.is_blocked.swap(block_reason.is_some(), Ordering::AcqRel);
         let mut state = self.state();
         state.checked_at = now;
-        state.block_reason = blocked;
+        state.block_reason = block_reason;
         was_blocked != state.block_reason.is_some()
     }
 

@@ -95,8 +95,8 @@ impl Disk {
     ) -> io::Result<Self> {
         let (completion_sender, completions) = channel();
         let files = directory.files().map_err(|error| io::Error::other(error.to_string()))?;
-        let names = files.into_iter().map(|(file, _)| file).collect();
-        let files = Files::in_folder(directory.folder().clone(), persistence, names);
+        let existing_files = files.into_iter().map(|(file, _)| file).collect();
+        let files = Files::in_folder(directory.folder().clone(), persistence, existing_files);
         let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
         let buckets = Histogram::new(sync_times::BOUNDS_US.map(|bound| seconds(Span::micros(bound))));
         let help = "Time to write and sync a group commit of log records. Every write waits for it";
@@ -113,7 +113,7 @@ impl Disk {
         })
     }
 
-    /// Whether all writes are blocked. They are retried until the data directory accepts them.
+    /// Whether all writes are blocked. Blocked writes are retried until the data directory accepts them.
     pub fn is_blocked(&self) -> bool {
         self.health.is_blocked()
     }
@@ -131,7 +131,7 @@ impl Disk {
     /// Passes an operation to a worker.
     pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
-        let earlier_op = self.outstanding.iter().find(|(_, outstanding, _)| *outstanding == file);
+        let earlier_op = self.outstanding.iter().find(|(_, other_file, _)| *other_file == file);
         let kind = match (earlier_op, &action) {
             (Some((_, _, worker)), _) => *worker,
             (None, action) if is_group_commit(action) => WorkerKind::Journal,
@@ -157,7 +157,7 @@ impl Disk {
             self.times.record(duration);
             self.sync_duration.observe(seconds(duration));
         }
-        let position = self.outstanding.iter().position(|(outstanding, _, _)| *outstanding == op);
+        let position = self.outstanding.iter().position(|(other_op, _, _)| *other_op == op);
         let (_, _, kind) = self.outstanding.remove(position.expect("a completed operation was submitted"));
         self.pending_operations.set(self.outstanding.len() as u64);
         let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == kind);
@@ -210,7 +210,7 @@ impl Worker {
 }
 
 /// Retries an operation until the system accepts it. Further jobs are collected in `backlog` meanwhile. Returns `None`
-/// if the worker has to end.
+/// if the job queue was closed, which ends the worker.
 fn perform_until_accepted(
     files: &Files,
     action: &DiskAction,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_on_one_file_take_effect_in_order_across_kinds() {
+    fn operations_on_one_file_take_effect_in_order_whatever_their_kind() {
         let mut fixture = fixture();
         fixture.disk.submit(
             Time::ZERO,

@@ -34,8 +34,8 @@ impl Persistence {
         named.expect("every mode has a name").0
     }
 
-    /// The name of the mode that replaces an obsolete mode from earlier versions or the prototype. The obsolete modes
-    /// also synced file timestamps, which cost a write and protected nothing.
+    /// If `name` is an obsolete mode, from earlier versions or the prototype, returns the name of its replacement. The
+    /// obsolete modes also synced file timestamps, which cost a write and protected nothing.
     pub fn replacement_for(name: &str) -> Option<&'static str> {
         match name {
             "fsync" => Some(Persistence::Dsync.name()),

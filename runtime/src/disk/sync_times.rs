@@ -40,8 +40,8 @@ impl SyncTimes {
         }
     }
 
-    /// Resets the percentile if it is high only because of old group commits. Otherwise they would affect it for days
-    /// on an idle member.
+    /// Resets the percentile if it is high only because of old group commits. Without this reset, they would
+    /// keep it high for days on an idle member.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.last_slow_at = now;
@@ -51,7 +51,8 @@ impl SyncTimes {
     }
 
     /// The 99th percentile of the last few thousand group commits, or the second longest if there were only a few.
-    /// Precise to a bucket, and never above the longest duration. Zero without any group commit.
+    /// It is rounded up to the bound of its bucket, but never above the longest duration. Zero without any group
+    /// commit.
     pub fn p99(&self) -> Span {
         let recent = |bucket: usize| self.counts[bucket] - self.window_start_counts[0][bucket];
         let count: u64 = (0..self.counts.len()).map(recent).sum();
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_delay_does_not_mark_a_quiet_disk_as_slow_for_ever() {
+    fn a_few_slow_commits_do_not_mark_an_idle_disk_as_slow_for_ever() {
         let mut times = SyncTimes::default();
         let p99_at = |times: &mut SyncTimes, seconds| {
             times.expire(Time::ZERO + Span::secs(seconds));

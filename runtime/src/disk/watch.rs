@@ -1,7 +1,7 @@
 //! A thread that checks whether a data directory is still at its path and accepts writes.
 //!
-//! Open files can be written and synced even after their names were deleted. The process would not notice, and the data
-//! it acknowledged would be lost when it exits. So the directory counts as *gone* when
+//! Open files can be written and synced even after their names were deleted. Without a check, the process would not
+//! notice, and the data it acknowledged would be lost when it exits. So the directory counts as *gone* when
 //! - a file created by the journal was unlinked, or replaced by another file of the same name; or
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
@@ -13,9 +13,9 @@
 //! mounting another file system on top: the reported path then leads elsewhere. Errors unrelated to names (no
 //! permission, no `/proc`, no memory) are ignored.
 //!
-//! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
-//! time of the directory, which blocks while the file system is frozen. Every fifth check also syncs the directory,
-//! which waits for the device.
+//! An idle member writes nothing, so it needs another way to notice that its disk hangs. Each check therefore also sets
+//! the modification time of the directory; that call blocks while the file system is frozen. Every fifth check also
+//! syncs the directory; that call waits for the device.
 //!
 //! The thread checks once a second. It can hang if the file system hangs, so no other thread waits for it, not even at
 //! shutdown.
@@ -85,8 +85,8 @@ impl Watcher {
             .or_else(|| describe_lost_directory(&self.path, self.folder.handle()));
         let is_read_only =
             || fstatvfs(self.folder.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
-        let blocked = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
-        self.health.record_check(self.clock.now(), blocked)
+        let block_reason = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
+        self.health.record_check(self.clock.now(), block_reason)
     }
 
     fn probe(&mut self) -> io::Result<()> {
@@ -115,7 +115,7 @@ fn describe_lost_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
 
 /// If the directory is gone, describes the current state of its path.
 fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
-    // A rename between the two checks would look like a loss, so the checks must fail three times in a row.
+    // A rename while `is_lost` runs can look like a loss, so `is_lost` must be true three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
     (0..3).all(|_| is_lost()).then(|| match path.exists() {
         true => format!("another directory is at {}", path.display()),
@@ -123,7 +123,7 @@ fn describe_lost_directory(path: &Path, handle: &File) -> Option<String> {
     })
 }
 
-/// Whether a path leads to this directory. True if an error prevents the check.
+/// Whether `path` leads to the directory that is open as `handle`. True if an error prevents the check.
 fn leads_to(path: &Path, handle: &File) -> bool {
     match (fs::metadata(path), fstat(handle)) {
         (Ok(found), Ok(opened)) => (found.dev(), found.ino()) == inode_of(&opened),

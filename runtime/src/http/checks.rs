@@ -3,7 +3,7 @@
 use crate::conditions::{self, Condition};
 use iosdb_core::message::{AlarmKind, Report, Role, Status};
 
-/// One condition of readiness.
+/// The result of one check of readiness or health.
 pub(super) struct Check {
     pub(super) name: &'static str,
     /// Why the check failed, or `None` if it passed.

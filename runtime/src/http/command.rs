@@ -119,7 +119,7 @@ mod tests {
         super::read(&request).map(|command| (command.access, command.payload)).map_err(|response| response.status)
     }
 
-    fn path(method: &str, path: &str) -> Result<(Access, Bytes), u16> {
+    fn read_path(method: &str, path: &str) -> Result<(Access, Bytes), u16> {
         read(method, path, "")
     }
 
@@ -133,18 +133,18 @@ mod tests {
 
     #[test]
     fn commands_in_path_and_body_are_parsed_like_a_line() {
-        assert_eq!(path("GET", "/request/update/A/3"), line("update A 3"));
-        assert_eq!(path("POST", "/request/update/A/a%2Fb%3bc"), line("update A a/b;c"));
-        assert_eq!(path("HEAD", "/request/get/A"), line("get A"));
+        assert_eq!(read_path("GET", "/request/update/A/3"), line("update A 3"));
+        assert_eq!(read_path("POST", "/request/update/A/a%2Fb%3bc"), line("update A a/b;c"));
+        assert_eq!(read_path("HEAD", "/request/get/A"), line("get A"));
         assert_eq!(post("update A 1; get A"), line("update A 1; get A"));
         // A path segment is one word of the command, whatever it contains.
-        assert_eq!(path("GET", "/request/update/A/1;%20delete%20B"), line("update A '1; delete B'"));
+        assert_eq!(read_path("GET", "/request/update/A/1;%20delete%20B"), line("update A '1; delete B'"));
         let put = encode(&[Operation::put(b"\xff", b"")]).unwrap();
-        assert_eq!(path("GET", "/request/update/%ff/"), Ok((Access::Write, put)));
+        assert_eq!(read_path("GET", "/request/update/%ff/"), Ok((Access::Write, put)));
     }
 
     #[test]
-    fn c3_trailing_newline_is_stripped() {
+    fn trailing_newline_is_stripped_from_a_body() {
         for end in ["", "\n", "\r\n"] {
             assert_eq!(post(&format!("update C 1{end}")), line("update C 1"), "{end:?}");
         }
@@ -152,12 +152,12 @@ mod tests {
 
     #[test]
     fn invalid_commands_are_refused() {
-        assert_eq!(path("GET", "/request"), Err(400));
-        assert_eq!(path("GET", "/request/update/A"), Err(400));
-        assert_eq!(path("GET", "/request/get/%f"), Err(400));
-        assert_eq!(path("GET", "/request/get%20A"), Err(400));
-        assert_eq!(path("DELETE", "/request/delete/A"), Err(405));
-        assert_eq!(path("HEAD", "/request/delete/A"), Err(405));
+        assert_eq!(read_path("GET", "/request"), Err(400));
+        assert_eq!(read_path("GET", "/request/update/A"), Err(400));
+        assert_eq!(read_path("GET", "/request/get/%f"), Err(400));
+        assert_eq!(read_path("GET", "/request/get%20A"), Err(400));
+        assert_eq!(read_path("DELETE", "/request/delete/A"), Err(405));
+        assert_eq!(read_path("HEAD", "/request/delete/A"), Err(405));
         assert_eq!(read("POST", "/request/count", "x"), Err(400));
     }
 }

@@ -7,7 +7,7 @@
 //! | `PUT` with `If-None-Match: *` | creates the key if it is absent | 200; 412 if it exists |
 //! | `DELETE` | removes the key if it exists | 200 |
 //!
-//! The name is the rest of the path, slashes included, and percent-decoded, so it may contain any bytes.
+//! The name is the rest of the path, slashes included. It is percent-decoded, so it may contain any bytes.
 //!
 //! `If-None-Match: *` is the only supported precondition, because the store compares values, not revisions. A request
 //! with any other precondition is refused, so that the precondition is never silently ignored.

@@ -87,7 +87,7 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, registry: &Registry) 
     }
 }
 
-/// The response to any request while the member is starting. Metrics would be wrong, so they are not served.
+/// The response to any request while the member is starting. Metrics are not served, because they are not valid yet.
 pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
     const WHY: &str = "opening: this member is reading its state or waiting for its own address";
     match request.uri().path() {

@@ -33,12 +33,12 @@ fn query_values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str
     pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
 
-/// Whether the query excludes a check. As in etcd, `/health` accepts alarm names in capitals, and `serializable=true`
-/// excludes the checks that need a quorum.
+/// Whether the query excludes the check or group `name`. Case is ignored. As in etcd, `/health` accepts alarm names in
+/// capitals, and `/health?serializable=true` excludes the checks that need a quorum.
 pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
-    let is_local = uri.path() == "/health" && query_values(uri, "serializable").any(|value| value == "true");
+    let is_serializable = uri.path() == "/health" && query_values(uri, "serializable").any(|value| value == "true");
     query_values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
-        || (is_local && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))
+        || (is_serializable && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))
 }
 
 /// The readiness checks, minus those that the query excludes by name or by group.
@@ -87,7 +87,7 @@ fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     }
 }
 
-/// The response for `checks`. The `groups` are only listed, and do not affect the status.
+/// The response for `checks`. The `groups` are only listed in a verbose response, and do not affect the status.
 fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
     let failed: Vec<&str> = checks.iter().filter(|check| check.failure.is_some()).map(|check| check.name).collect();
     let (status, verdict) = match failed.is_empty() {

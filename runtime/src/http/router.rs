@@ -18,7 +18,8 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 const COMMAND_TIMEOUT: Span = Span::secs(5);
 
 pub(crate) struct Router {
-    /// Whether a follower executes reads as participant reads, which put less load on the leader.
+    /// Whether a follower executes reads as quorum reads ([`ReadMode::Participant`]), which put less load on the
+    /// leader.
     participant_read: bool,
     version: Version,
     /// The reply format of each command that has no outcome yet.

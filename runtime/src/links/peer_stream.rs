@@ -10,7 +10,7 @@ use iosdb_core::{
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
 
-/// Maximum number of bytes queued for the socket. Bulk data accounts for at most one send window of them.
+/// Maximum number of bytes queued for the socket. At most one send window of these bytes is bulk data.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 
 /// An event for the node.
@@ -42,8 +42,8 @@ impl PeerStream {
     }
 
     /// Sends an arbitrary peer message to a client before its connection is closed. From the kind of the frame, the
-    /// client can tell that it used the wrong port. After a silent close, it could not tell this from a proxy whose
-    /// member is down.
+    /// client can tell that it used the wrong port. If the connection were closed silently, the wrong port would look
+    /// to the client like a proxy in front of a member that is down.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -76,8 +76,8 @@ impl PeerStream {
     }
 
     /// Reads up to the byte limit per connection and loop iteration, and appends the resulting events to
-    /// `events`. An unidentified peer must begin with a message. Otherwise an unknown sender could send pieces of bulk
-    /// data until the acknowledgements for them fill the send queue.
+    /// `events`. An unidentified peer must begin with a whole message. Otherwise an unknown sender could send pieces of
+    /// bulk data until the acknowledgements for them fill the send queue.
     pub(super) fn read(
         &mut self,
         now: Time,

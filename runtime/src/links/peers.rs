@@ -53,7 +53,7 @@ const NON_MEMBERS_MAX: usize = 8;
 const HELLO_TIMEOUT: Span = Span::secs(5);
 /// TCP keepalive probes begin after this long without traffic. Such silence is normal between followers.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
-/// A peer that acknowledges nothing for this long is considered dead.
+/// A peer whose TCP stack acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: Span = Span::secs(2);
@@ -68,6 +68,7 @@ pub(crate) struct Peers {
     /// The timing options of this member, from which links derive their send windows.
     options: Options,
     listener: Listener,
+    /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
     ready: Vec<u64>,
@@ -75,12 +76,12 @@ pub(crate) struct Peers {
     unsent: Vec<u64>,
     /// A lower bound on all deadlines. It is recomputed once it has passed.
     next_deadline: Time,
-    /// For each peer, the connection that carries its messages.
+    /// For each peer, the number of the connection that carries its messages.
     links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
     io_batch: IoBatch,
-    /// Messages of the connection being read. The buffer is kept to reuse its memory.
+    /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     dropped: Counter,
     reachability: Reachability,
@@ -153,8 +154,8 @@ impl Peers {
     }
 
     /// Sets the members to dial, at the given addresses and at those of the configuration file. `votes` is false if
-    /// this member is a learner. A learner's list of members may be outdated, so it also dials all other members in the
-    /// file. Established links stay up.
+    /// this member is a learner. A learner's list of members may be outdated, so a learner also dials all other members
+    /// in the file. Established links stay up.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
         let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
         let other_configured_peers: NodeSet =
@@ -176,9 +177,9 @@ impl Peers {
             }
             let addresses: Vec<Address> = texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
-                let first_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
+                let first_dial_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
                 let (last_address, next_at) =
-                    old_dials.remove(&peer).map_or((None, Some(first_at)), |it| (it.last_address, it.next_at));
+                    old_dials.remove(&peer).map_or((None, Some(first_dial_at)), |it| (it.last_address, it.next_at));
                 let next_at = next_at.filter(|_| !is_up);
                 self.dials.insert(peer, Dial { addresses, last_address, attempts: 0, backoff: BACKOFF_MIN, next_at });
             }
@@ -308,11 +309,11 @@ impl Peers {
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
         self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.batch_write_data()));
-        for (at, number) in unsent.drain(..).enumerate() {
+        for (position, number) in unsent.drain(..).enumerate() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
             socket.has_unsent = false;
-            if let Err(lost) = socket.stream.pipe.flush(self.io_batch.sent(at)) {
-                self.close(now, number, &lost.to_string(), inputs);
+            if let Err(error) = socket.stream.pipe.flush(self.io_batch.sent(position)) {
+                self.close(now, number, &error.to_string(), inputs);
             }
         }
         self.unsent = unsent;
@@ -403,10 +404,10 @@ impl Peers {
         let why = last_address.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
         tracing::debug!(%peer, why, "failed to connect");
         self.reachability.record_failure(now, peer, &why);
-        self.retry(now, peer);
+        self.schedule_redial(now, peer);
     }
 
-    fn retry(&mut self, now: Time, peer: NodeId) {
+    fn schedule_redial(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
             let at = now + if peer < self.me { dial.backoff } else { BACKOFF_MAX };
             dial.next_at = Some(at);
@@ -464,7 +465,7 @@ impl Peers {
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
-        handled.and(read.map_err(|lost| lost.to_string()))
+        handled.and(read.map_err(|error| error.to_string()))
     }
 
     /// Handles one received event. An error means that the sender is not the expected peer, and closes the connection.
@@ -475,12 +476,12 @@ impl Peers {
         event: LinkEvent,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
-        let sender = match &event {
+        let hello_sender = match &event {
             LinkEvent::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
         let state = self.sockets.get(number).expect("the socket was just read").state;
-        let from = match (state, sender) {
+        let from = match (state, hello_sender) {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
             (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
@@ -494,7 +495,7 @@ impl Peers {
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
-        if sender.is_some() {
+        if hello_sender.is_some() {
             self.reachability.record_hello(now, from);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
@@ -547,7 +548,7 @@ impl Peers {
                 self.reachability.record_failure(now, peer, why);
                 self.links.remove(&peer);
                 inputs.push_back(Input::Link { peer, up: false });
-                self.retry(now, peer);
+                self.schedule_redial(now, peer);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Logs which members cannot be reached, at which address, and why.
 //!
 //! A restarting member is down for a few seconds, so nothing is logged within [`GRACE_PERIOD`]. After that a warning is
-//! logged, and repeated with exponential backoff up to an hour. Another line is logged when the member is reached
+//! logged, and repeated at intervals that double up to an hour. Another line is logged when the member is reached
 //! again. *Reached* means that the member has sent a Hello: an open port is not enough, because it might belong to
 //! another program.
 
@@ -21,7 +21,7 @@ pub(super) struct Reachability {
 
 #[derive(Debug)]
 struct Peer {
-    /// The peer's configured address, if this member connects to the peer; `None` if the peer connects to this member.
+    /// The peer's address, if this member is the one that connects first; `None` if the peer connects first.
     address: Option<String>,
     /// `None` while a link exists on which the peer has sent a Hello.
     outage: Option<Outage>,
@@ -90,14 +90,14 @@ impl Reachability {
         let mut logged = Vec::new();
         for (id, peer) in &mut self.peers {
             let Some(outage) = peer.outage.as_mut().filter(|outage| outage.warn_at <= now) else { continue };
-            let length = now.since(outage.since);
-            outage.warn_at = now + length.min(LOG_INTERVAL_MAX);
+            let duration = now.since(outage.since);
+            outage.warn_at = now + duration.min(LOG_INTERVAL_MAX);
             if peer.outage_log.record(now).is_none() {
                 continue;
             }
             outage.is_logged = true;
             logged.push(*id);
-            let (away_s, error) = (length.0 / 1_000_000_000, &outage.why);
+            let (away_s, error) = (duration.0 / 1_000_000_000, &outage.why);
             match &peer.address {
                 Some(address) => {
                     tracing::warn!(peer = %id, address, error, away_s, "a member cannot be reached; trying again");

@@ -9,9 +9,9 @@
 //! [`status`].
 //!
 //! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and counters end with
-//! `_total`. Alerts and dashboards rely on them, so a metric that changes its meaning gets a new name. The help text is
-//! also the entry in `docs/operations.md`: `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates
-//! those entries.
+//! `_total`. Alerts and dashboards rely on the names, so a metric that changes its meaning gets a new name. The help
+//! text is also the metric's entry in `docs/operations.md`:
+//! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
 
 mod status;
 
@@ -54,8 +54,8 @@ impl Registry {
         metric
     }
 
-    /// Declares a metric with one label, whose values are known in advance. Updating a series therefore needs no lookup
-    /// by label.
+    /// Declares a metric with one label. All values of the label are known in advance, so updating a series needs no
+    /// lookup by label.
     pub(crate) fn labeled<M: Metric + TypedMetric>(
         &self,
         name: &str,
@@ -78,9 +78,9 @@ impl Registry {
     }
 
     /// The page `/metrics`, in the format [`CONTENT_TYPE`].
-    pub(crate) fn render(&self, status: &Diagnostics) -> String {
+    pub(crate) fn render(&self, diagnostics: &Diagnostics) -> String {
         let mut page = String::with_capacity(16 << 10);
-        for registry in [&status.metrics(), self] {
+        for registry in [&diagnostics.metrics(), self] {
             prometheus_text::encode(&mut page, &registry.lock()).expect("writing to a string cannot fail");
         }
         page

@@ -71,8 +71,8 @@ const TABLE: &[Row] = &[
     ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
 ];
 
-fn peers_connected(member: &Diagnostics) -> u64 {
-    let status = &member.report.status;
+fn peers_connected(diagnostics: &Diagnostics) -> u64 {
+    let status = &diagnostics.report.status;
     status.reachable.iter().filter(|peer| **peer != status.node).count() as u64
 }
 
@@ -83,39 +83,39 @@ fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
 impl Diagnostics {
     /// The rows of [`TABLE`], plus the metrics that have labels or whose values are not unsigned integers.
     pub(super) fn metrics(&self) -> Registry {
-        let (page, report) = (Registry::default(), &self.report);
+        let (registry, report) = (Registry::default(), &self.report);
         let Report { status, host, .. } = report;
         for (name, value, help) in TABLE {
             match name.ends_with("_total") {
-                true => page.add(name, help, ConstCounter::new(value(self))),
-                false => page.add(name, help, ConstGauge::new(value(self))),
+                true => registry.add(name, help, ConstCounter::new(value(self))),
+                false => registry.add(name, help, ConstGauge::new(value(self))),
             }
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
-        page.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
+        registry.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
         let help = "The id of the cluster, as a label. It should be equal at all members";
-        page.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
+        registry.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);
         let help = "1 for the role that this member has, 0 for all others. One member should be the leader";
         let label = |role: Role| if role == Role::PreCandidate { "pre_candidate" } else { role.name() };
-        page.labeled("ios_role", help, "role", Role::ALL.map(|role| (label(role), flag(role == status.role))));
+        registry.labeled("ios_role", help, "role", Role::ALL.map(|role| (label(role), flag(role == status.role))));
         let conditions = conditions::ALL.iter().map(|it| (it.name, flag(it.describe(report).is_some())));
         let help = "1 while the member has the condition with this name, such as `disk-full`. The runbook lists them";
-        page.labeled("ios_condition", help, "name", conditions);
+        registry.labeled("ios_condition", help, "name", conditions);
 
         let leader = ConstGauge::new(status.leader.map_or(-1, |leader| i64::from(leader.0)));
-        page.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
+        registry.add("ios_leader_id", "The id of the leader, or -1 if this member knows none", leader);
         let time = ConstGauge::new(host.unix_ns as f64 / 1e9);
-        page.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
+        registry.add("ios_time_seconds", "The Unix time at this member, to detect clock skew", time);
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
         let help = "The Unix time at which the certificate in use expires, or an intermediate one; `+Inf` without TLS";
-        page.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
+        registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
 
         let Latencies { writes, reads, sessions } = self.latencies.clone();
         let kinds = [("write", writes), ("read", reads), ("session", sessions)].map(|(kind, it)| (kind, Latency(it)));
         let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
-        page.labeled("ios_request_duration_seconds", help, "kind", kinds);
-        page
+        registry.labeled("ios_request_duration_seconds", help, "kind", kinds);
+        registry
     }
 }
 

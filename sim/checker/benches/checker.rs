@@ -6,7 +6,7 @@
 //! execution, and a check of 5,000 operations by 40 clients, where 1% of the outcomes are unknown.
 //!
 //! `--against` names a TSV file with the results of another checker. Its columns are the file name without extension,
-//! the number of operations, and one or more times in microseconds. The smallest time is used.
+//! the number of operations, and one or more times in microseconds. The smallest time of each line is used.
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]
 
 use iosdb_checker::{
@@ -40,12 +40,12 @@ fn main() {
     let other_times = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
     let histories = folder.map_or_else(generate_histories, |folder| read_folder(Path::new(folder)));
     report(&histories, &other_times);
-    witness_replay();
-    many_clients();
+    measure_witness_replay();
+    measure_many_clients();
 }
 
-/// The median time of `rounds` calls in microseconds.
-fn median(rounds: usize, mut run: impl FnMut()) -> f64 {
+/// Calls `run` `rounds` times, and returns the median duration of a call in microseconds.
+fn median_micros(rounds: usize, mut run: impl FnMut()) -> f64 {
     let mut micros: Vec<f64> = (0..rounds)
         .map(|_| {
             let began = Instant::now();
@@ -62,14 +62,14 @@ fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) 
     let (mut log_sum, mut ratios) = (0.0, Vec::new());
     for (name, history) in histories {
         let mut verdict = "";
-        let search_time = median(ROUNDS, || {
+        let search_time = median_micros(ROUNDS, || {
             verdict = match blackbox::order(history, Method::Any, u64::MAX) {
                 Ok(_) => "ok",
                 Err(OrderError::Illegal(..)) => "illegal",
                 Err(OrderError::Undecided(_)) => "unknown",
             }
         });
-        let certified = median(3, || drop(check(history)));
+        let certified = median_micros(3, || drop(check(history)));
         log_sum += search_time.ln();
         let ratio = other_times.get(name).map(|other| (search_time / other, name));
         let text = ratio.map_or(String::new(), |(ratio, _)| format!("{ratio:.4}"));
@@ -117,7 +117,7 @@ fn read_folder(folder: &Path) -> Vec<(String, History)> {
     files.iter().filter_map(read).collect()
 }
 
-/// The kind of generated requests.
+/// Which kind of requests to generate.
 #[derive(Clone, Copy)]
 enum Workload {
     Register,
@@ -185,15 +185,15 @@ fn generate_histories() -> Vec<(String, History)> {
     histories
 }
 
-fn witness_replay() {
+fn measure_witness_replay() {
     let (history, order) = history(7, 1_000_000, 64, 0, Workload::Store { keys: 10_000 });
-    let micros = median(ROUNDS_LARGE, || {
+    let micros = median_micros(ROUNDS_LARGE, || {
         assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order must replay");
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }
 
-fn many_clients() {
+fn measure_many_clients() {
     for (name, workload) in [
         ("register, five values", Workload::Register),
         ("store, one key", Workload::Store { keys: 1 }),
@@ -201,7 +201,7 @@ fn many_clients() {
     ] {
         let (history, _) = history(11, 5000, 40, 1, workload);
         let mut verdict = Verdict::Unknown { why: String::new() };
-        let micros = median(ROUNDS_LARGE, || verdict = check(&history));
+        let micros = median_micros(ROUNDS_LARGE, || verdict = check(&history));
         let text = match verdict {
             Verdict::Ok { .. } => "ok",
             Verdict::Illegal(_) => "illegal",

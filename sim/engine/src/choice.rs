@@ -1,9 +1,9 @@
 //! Keyed random choices: every small decision in a run is a pure function of a key that identifies the decision.
 //!
 //! Examples are the delay of a message, or whether a write survives a crash. Each is `hash(seed, stream, words...)`,
-//! where the words identify the decision (link, kind of message, view, index, attempt). Nothing is drawn from a shared
-//! sequence, so removing one event from a scenario leaves every other decision unchanged. That is why a failing
-//! scenario can be reduced line by line and edited by hand.
+//! where the words identify the decision: for a message, its link, kind, view, index and attempt. Nothing is drawn from
+//! a shared sequence, so removing one event from a scenario leaves every other decision unchanged. That is why a
+//! failing scenario can be reduced line by line and edited by hand.
 //!
 //! The hash is one folded multiplication per word (the idea of wyhash). A decision costs a few nanoseconds, a tenth of
 //! the cost of a cryptographic generator.
@@ -20,7 +20,7 @@ pub enum Stream {
     Drop,
     /// Whether a message is delivered twice.
     Duplicate,
-    /// Whether a message ignores the order of its link.
+    /// Whether a message is exempt from in-order delivery on its link.
     Reorder,
     /// Whether a copy of a message arrives much later, and when.
     Late,
@@ -57,7 +57,7 @@ pub enum Stream {
     DirectorySpace,
     /// Whether a member notices backpressure from a client.
     Backpressure,
-    /// The keys of a watch, when it begins, and how fast its events are consumed.
+    /// Which keys a watch covers, when it begins, and how fast its events are consumed.
     Watch,
     /// Which member crashes once the stable members have been repaired, and how.
     LastCrash,

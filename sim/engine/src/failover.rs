@@ -51,16 +51,16 @@ pub struct FailoverTimes(BTreeMap<String, BTreeMap<u64, u64>>);
 
 impl FailoverTimes {
     pub(crate) fn add(&mut self, samples: &[Sample]) {
-        samples.iter().for_each(|sample| self.add_times(sample.name, sample.hundredths, 1));
+        samples.iter().for_each(|sample| self.add_to_histogram(sample.name, sample.hundredths, 1));
     }
 
     pub fn merge(&mut self, other: &FailoverTimes) {
         for (name, histogram) in &other.0 {
-            histogram.iter().for_each(|(hundredths, count)| self.add_times(name, *hundredths, *count));
+            histogram.iter().for_each(|(hundredths, count)| self.add_to_histogram(name, *hundredths, *count));
         }
     }
 
-    fn add_times(&mut self, name: &str, hundredths: u64, count: u64) {
+    fn add_to_histogram(&mut self, name: &str, hundredths: u64, count: u64) {
         *self.0.entry(name.to_string()).or_default().entry(hundredths).or_default() += count;
     }
 

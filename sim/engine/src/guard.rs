@@ -18,7 +18,8 @@ thread_local! {
     static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Calls `run`. The second value is the message of the last panic, even if it was caught inside `run`.
+/// Calls `run`. The first value is its result, or `None` if it panicked. The second value is the message of the last
+/// panic, even if that panic was caught inside `run`.
 fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -36,7 +37,7 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     (result.ok(), PANIC_MESSAGE.take().unwrap_or_default().replace('\n', " "))
 }
 
-/// Calls `run`. A panic becomes an error with its message.
+/// Calls `run`. A panic becomes an error that holds the panic's message.
 pub fn catch_panic<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     let (result, message) = guarded(run);
     result.ok_or(message)

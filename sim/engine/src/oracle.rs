@@ -165,7 +165,7 @@ pub struct Violation {
 
 impl Violation {
     /// The text without members, views, indexes and contents, so that one defect gives the same string in every run.
-    /// Empty for an oracle that checks a whole run, so all its violations count as the same property.
+    /// Empty for an oracle that checks a whole run, so that all violations of such an oracle count as one property.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();
@@ -182,7 +182,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The number of checks by each oracle. A run in which an oracle checked nothing proves nothing about its property.
+/// The number of checks by each oracle. A run in which an oracle checked nothing proves nothing about that oracle's
+/// property.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checks([u64; Oracle::COUNT]);
 
@@ -204,7 +205,7 @@ impl Checks {
         }
     }
 
-    /// Counts one for each oracle that has checked something in `run`.
+    /// Adds 1 to the count of each oracle that has checked something in `run`, so that `self` counts runs, not checks.
     pub fn count_run(&mut self, run: &Checks) {
         run.iter().filter(|(_, count)| *count > 0).for_each(|(oracle, _)| self.count(oracle));
     }

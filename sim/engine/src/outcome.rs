@@ -405,7 +405,7 @@ pub struct Outcome {
     pub sent: MessageCounts,
     /// The number of checks by each oracle.
     pub checks: Checks,
-    /// The times of the failovers in the calm stretch.
+    /// The durations of the failovers in the calm stretch (see [`Scenario::has_calm_stretch`]).
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
@@ -417,7 +417,7 @@ pub struct Outcome {
     pub violation: Option<Violation>,
 }
 
-/// Compares the outcome of a scenario file with its `expect` line; `None` if they agree.
+/// Describes how the outcome differs from the scenario's `expect` line; `None` if they agree.
 pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     match (&scenario.expect, &outcome.violation) {
         (Expect::Ok, None) => None,

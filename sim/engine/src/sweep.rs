@@ -29,12 +29,12 @@ use std::{
 /// run; tests pass a substitute.
 pub type RunnerFactory<'m, R> = &'m (dyn Fn() -> R + Sync);
 
-/// Out of a million seeds, this many are run twice and must give the same digest.
+/// Out of a million seeds, this many are run twice. Both runs must give the same digest.
 const RERUN_PER_MILLION: u32 = 20_000;
 /// Maximum number of runs used to measure the share of time spent in checks.
 const MEASURED_RUNS_MAX: u64 = 64;
 
-/// Every `of`-th seed, starting with the `index`-th.
+/// One part of a range of seeds that is divided into `of` parts: the seeds at offsets `index`, `index + of`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shard {
     /// The number of this shard, from 0 to `of` - 1.
@@ -116,12 +116,12 @@ impl Campaign {
     }
 }
 
-/// What a seed stands for.
+/// How a seed becomes a scenario.
 #[derive(Clone, Debug)]
 pub enum ScenarioSource {
     /// The scenario that the generator draws from the seed.
     Generated(Profile),
-    /// This scenario, with the seed in place of its own.
+    /// This scenario, with its own seed replaced by the given one.
     Fixed(Box<Scenario>),
 }
 
@@ -168,8 +168,8 @@ impl Sweep {
         should_stop: &(dyn Fn() -> bool + Sync),
         progress: &(dyn Fn(bool) + Sync),
     ) -> Campaign {
-        let total = self.shard.count(&self.seeds);
-        let next = AtomicU64::new(0);
+        let seed_count = self.shard.count(&self.seeds);
+        let next_position = AtomicU64::new(0);
         let cut_short = AtomicBool::new(false);
         let sum = Mutex::new(Campaign::default());
         let work = || {
@@ -178,11 +178,11 @@ impl Sweep {
             loop {
                 if should_stop() {
                     // The sweep counts as cut short only if seeds were left when it stopped.
-                    cut_short.fetch_or(next.load(Ordering::Relaxed) < total, Ordering::Relaxed);
+                    cut_short.fetch_or(next_position.load(Ordering::Relaxed) < seed_count, Ordering::Relaxed);
                     break;
                 }
-                let position = next.fetch_add(1, Ordering::Relaxed);
-                if position >= total {
+                let position = next_position.fetch_add(1, Ordering::Relaxed);
+                if position >= seed_count {
                     break;
                 }
                 let failed =
@@ -204,9 +204,9 @@ impl Sweep {
 
     /// Runs a few evenly spread seeds again and measures the share of time spent in checks.
     pub fn time_breakdown(&self, clock: NanoClock) -> TimeBreakdown {
-        let total = self.shard.count(&self.seeds);
-        let runs = total.min(MEASURED_RUNS_MAX);
-        let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * total / runs));
+        let seed_count = self.shard.count(&self.seeds);
+        let runs = seed_count.min(MEASURED_RUNS_MAX);
+        let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * seed_count / runs));
         world::World::default().measure(seeds.map(|seed| self.source.scenario(seed)), clock)
     }
 
@@ -242,7 +242,7 @@ pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun
     FailedRun { seed, scenario: Scenario { expect: Expect::Violation(violation.oracle), ..scenario }, violation }
 }
 
-/// Runs the scenario again, in a new world, and compares the outcomes.
+/// Runs the scenario again in `runner`, which should be a new world, and compares the outcome with `first`.
 pub fn check_determinism(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome) -> Option<Violation> {
     let second = runner.run(scenario);
     if second == *first {
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn panic_is_a_violation_and_failed_scenarios_expect_it() {
+    fn panic_is_a_violation_and_failed_scenario_expects_its_violation() {
         let campaign = sweep(0..30, Shard::WHOLE, 2);
         let found: Vec<_> = campaign.failures.iter().map(|failure| (failure.seed, failure.violation.oracle)).collect();
         assert_eq!(found, [(13, Oracle::Health), (20, Oracle::Agreement)]);

@@ -14,9 +14,11 @@ use std::{
 };
 
 const SURVEY: u32 = u32::MAX - 1;
+/// The value of `MODE` until `IOS_MUTANT` has been read.
 const UNREAD: u32 = u32::MAX;
 const MUTANTS_MAX: usize = 1 << 14;
 
+/// The number of the active mutant, or `SURVEY`, or `UNREAD`.
 static MODE: AtomicU32 = AtomicU32::new(UNREAD);
 /// For each mutant: 0 if it was not reached, otherwise 1 plus the number of infections.
 static COUNTS: [AtomicU64; MUTANTS_MAX] = [const { AtomicU64::new(0) }; MUTANTS_MAX];
@@ -25,11 +27,12 @@ static COUNTS: [AtomicU64; MUTANTS_MAX] = [const { AtomicU64::new(0) }; MUTANTS_
 #[inline]
 pub fn is_active(mutant: u32, is_infecting: bool) -> bool {
     let mode = MODE.load(Relaxed);
-    if mode < SURVEY { mode == mutant } else { count(mutant, is_infecting) }
+    if mode < SURVEY { mode == mutant } else { init_or_count(mutant, is_infecting) }
 }
 
+/// The slow path of `is_active`: reads the mode on the first call, and counts infections in a survey.
 #[cold]
-fn count(mutant: u32, is_infecting: bool) -> bool {
+fn init_or_count(mutant: u32, is_infecting: bool) -> bool {
     if MODE.load(Relaxed) == UNREAD {
         let mode = std::env::var("IOS_MUTANT").expect("IOS_MUTANT is set");
         MODE.store(if mode == "survey" { SURVEY } else { mode.parse().expect("the number of a mutant") }, Relaxed);
@@ -99,7 +102,7 @@ pub fn subtract<A: Add<B, Output = A> + Sub<B, Output = A>, B>(mutant: u32, left
     if is_active(mutant, true) { left + right } else { left - right }
 }
 
-/// Zero stays zero, because an overflow would be too easy to catch.
+/// The mutant subtracts one. Zero stays zero, because a mutant that overflowed would be too easy to catch.
 #[inline]
 pub fn decrement<T: Sub<Output = T> + From<u8> + PartialEq>(mutant: u32, original: T) -> T {
     let is_nonzero = original != T::from(0);

@@ -57,6 +57,7 @@ impl<'a> Builder<'a> {
         self.tree.scratch()
     }
 
+    /// Builds the simulator with this cargo profile, and returns the path of the program.
     pub fn simulator(&mut self, profile: &str) -> Result<PathBuf, String> {
         let built = self.build(&["build", "-p", "sim", "--bin", "sim", "--profile", profile])?;
         Ok(built.into_iter().next().ok_or("cargo built no simulator")?.path)
@@ -72,7 +73,8 @@ impl<'a> Builder<'a> {
         loop {
             self.tree.update(&self.edited_files()?)?;
             let numbered = self.mutants.iter().enumerate();
-            let compiles: Value = numbered.map(|(at, mutant)| (&*mutant.id, !self.invalid.contains(&at))).collect();
+            let compiles: Value =
+                numbered.map(|(number, mutant)| (&*mutant.id, !self.invalid.contains(&number))).collect();
             write(&self.scratch().join(LAST_BUILD_FILE), &compiles.to_string())?;
             let output = self.cargo(arguments)?;
             let stdout = String::from_utf8_lossy(&output.stdout);

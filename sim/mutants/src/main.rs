@@ -57,7 +57,7 @@ enum Command {
     Report,
 }
 
-/// Some mutants do not compile, so a new sample gets spares: one per this many mutants.
+/// Some mutants do not compile, so a new sample gets one spare mutant for every `MUTANTS_PER_SPARE` mutants.
 const MUTANTS_PER_SPARE: usize = 8;
 
 fn main() -> ExitCode {

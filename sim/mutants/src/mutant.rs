@@ -95,8 +95,8 @@ fn find(file: &str, text: &str) -> Result<Vec<Mutant>, String> {
 
 /// Inserts the switches of numbered mutants into the text of their file. Every line keeps its number.
 pub fn insert_switches(text: &str, mut mutants: Vec<(usize, &Mutant)>) -> String {
-    // Outer expressions come first. If one expression has several switches, the one that replaces its operator is the
-    // innermost.
+    // Outer expressions come first. If one expression has several switches, the switch that replaces the expression's
+    // operator is the innermost.
     mutants.sort_by_key(|(_, mutant)| (mutant.bytes.start, !mutant.bytes.end, mutant.switch.operator.is_some()));
     let mut edits = Vec::new();
     for (depth, (number, Mutant { bytes, switch, .. })) in (1i64..).zip(mutants) {
@@ -149,6 +149,7 @@ impl Finder<'_> {
         self.add(node, mutation, Switch { prefix, operator: None, suffix });
     }
 
+    /// Adds one mutant for each of `constants`, which replaces the value of `condition` by that constant.
     fn force(&mut self, condition: &Expr, constants: &[bool]) {
         if has_let(condition) || matches!(condition, Expr::Lit(_) | Expr::Block(_) | Expr::Match(_) | Expr::If(_)) {
             return;
@@ -210,7 +211,7 @@ impl Finder<'_> {
 
     fn function(&mut self, attributes: &[syn::Attribute], signature: &syn::Signature, body: &syn::Block) {
         // Constant functions cannot read a switch, and `fmt` only makes text for people.
-        if is_conditional(attributes) || signature.constness.is_some() || signature.ident == "fmt" {
+        if has_cfg_attribute(attributes) || signature.constness.is_some() || signature.ident == "fmt" {
             return;
         }
         let outer = self.function.replace(signature.ident.to_string());
@@ -228,8 +229,8 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_item(&mut self, item: &'ast syn::Item) {
         match item {
             syn::Item::Fn(item) => self.function(&item.attrs, &item.sig, &item.block),
-            syn::Item::Impl(item) if !is_conditional(&item.attrs) => visit::visit_item_impl(self, item),
-            syn::Item::Mod(item) if !is_conditional(&item.attrs) => visit::visit_item_mod(self, item),
+            syn::Item::Impl(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_impl(self, item),
+            syn::Item::Mod(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_mod(self, item),
             _ => {}
         }
     }
@@ -277,7 +278,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 
-fn is_conditional(attributes: &[syn::Attribute]) -> bool {
+fn has_cfg_attribute(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg"))
 }
 
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn every_area_of_the_workspace_has_mutants_and_all_fit_into_their_files() {
+    fn every_area_has_mutants_and_one_file_of_each_parses_with_all_its_switches() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mutants = find_all(&root).unwrap();
         for (name, folder, _) in AREAS {

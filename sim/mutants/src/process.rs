@@ -9,7 +9,7 @@ use std::{
 /// The limit on the address space. The allocator alone reserves 1 GiB.
 const MEMORY_MAX_KIB: u64 = 3 << 20;
 /// A program's time limit is its expected duration times this factor, plus [`GRACE_SECONDS`].
-const SLOWDOWN_MAX: f64 = 5.0;
+const SLOWDOWN_FACTOR_MAX: f64 = 5.0;
 const GRACE_SECONDS: f64 = 2.0;
 /// The expected duration of a survey. No mutant is active in a survey, so any generous value will do.
 pub const SURVEY_SECONDS: f64 = 3600.0;
@@ -18,7 +18,7 @@ const SIGXCPU: i32 = 24;
 /// A command that runs `program` with the given mutant active, or as a survey if `mutant` is `None`. Its time limit
 /// counts processor time, so a busy machine causes no timeouts.
 pub fn command(program: &Path, mutant: Option<usize>, expected_seconds: f64) -> Command {
-    let seconds = (GRACE_SECONDS + SLOWDOWN_MAX * expected_seconds).round();
+    let seconds = (GRACE_SECONDS + SLOWDOWN_FACTOR_MAX * expected_seconds).round();
     let script = format!("ulimit -c 0 && ulimit -v {MEMORY_MAX_KIB} && ulimit -S -t {seconds} && exec \"$0\" \"$@\"");
     let mut command = Command::new("sh");
     command.arg("-c").arg(script).arg(program).stdin(Stdio::null());

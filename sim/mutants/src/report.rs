@@ -15,7 +15,7 @@ const SAMPLES: [(&str, &str); 3] = [
     ("before", "Commit 3c2a12ac, in which the simulator did not run the gateway"),
 ];
 
-/// The kinds of reasons in `reasons.txt`. Mutants of the first kind do not change behaviour.
+/// The kinds of reasons in `reasons.txt`. A mutant whose reason is of the first kind does not change behaviour.
 const REASON_KINDS: [&str; 5] = ["equivalent", "speed", "diagnostics", "harmless", "gap"];
 
 /// The start of the line with the score in `sim/PLANTED.md`. `sim planted` keeps that line.

@@ -54,7 +54,7 @@ pub fn run(root: &Path, args: &RunArgs) -> Result<(), String> {
     let find = |row: &Row| mutants.iter().find(|(_, mutant)| mutant.id == row.id);
     for (sample, file) in samples.iter_mut().zip(&args.files) {
         if sample.survey_digest.is_empty() {
-            begin(sample, |row| find(row).map(|(_, mutant)| mutant));
+            prepare_new_sample(sample, |row| find(row).map(|(_, mutant)| mutant));
             (sample.survey_digest, sample.seeds) = (simulations.digest(), args.seeds);
         } else if sample.survey_digest != simulations.digest() {
             return Err(format!("{} has results for other code or seeds; see `mutants repeat`", file.display()));
@@ -77,7 +77,8 @@ pub fn run(root: &Path, args: &RunArgs) -> Result<(), String> {
         for (sample, file) in samples.iter_mut().zip(&args.files) {
             update_rows(sample, file, args.jobs, |row| {
                 if let Some((number, _)) = untested(row).filter(|(_, mutant)| mutant.package() == package) {
-                    if builder.valid().all(|(valid, _)| valid != *number) {
+                    if builder.valid().all(|(other, _)| other != *number) {
+                        // The mutant compiled in the simulator, but not in the build of the tests.
                         row.verdict = Verdict::Gone;
                         return Ok(());
                     }
@@ -91,9 +92,9 @@ pub fn run(root: &Path, args: &RunArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the spare rows of a new sample, and updates the line numbers. `find` returns the mutant of a row if it
-/// exists and compiles.
-fn begin<'a>(sample: &mut Sample, find: impl Fn(&Row) -> Option<&'a Mutant>) {
+/// Removes the spare rows of a new sample, and updates the line numbers. `find` returns the mutant of a row if
+/// that mutant exists and compiles.
+fn prepare_new_sample<'a>(sample: &mut Sample, find: impl Fn(&Row) -> Option<&'a Mutant>) {
     if sample.rows.len() > sample.size {
         sample.rows.retain(|row| find(row).is_some());
         sample.rows.truncate(sample.size);

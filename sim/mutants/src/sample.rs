@@ -15,7 +15,7 @@ pub enum Verdict {
     NotReached,
     /// The mutated expression always had the original value.
     SameValues,
-    /// The mutant changed a value in some runs, but their events stayed the same.
+    /// The mutant changed a value in some runs, but the events of those runs stayed the same.
     SameDigests,
     /// The mutant changed the events of a run, but violated no oracle.
     OtherDigests,
@@ -69,7 +69,7 @@ pub struct Row {
     pub function: String,
     pub mutation: String,
     pub verdict: Verdict,
-    /// The number of simulations with this mutant.
+    /// The number of simulations that have been run with this mutant.
     pub runs: usize,
     pub tests: TestVerdict,
     pub source: String,
@@ -167,7 +167,7 @@ pub mod tests {
     }
 
     #[test]
-    fn sample_reads_back() {
+    fn saved_sample_loads_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.tsv");
         let sample = sample(&[("caught: commit in swarm:1", "not run"), ("same values", "caught: a::b")]);

@@ -1,4 +1,5 @@
-//! Tests mutants with the simulator. A survey records which runs each mutant infects, and only those are repeated.
+//! Tests mutants with the simulator. A survey, with no mutant active, records which runs each mutant would *infect* if
+//! it were active, that is, in which it would change a value. Only those runs are repeated with the mutant.
 
 use crate::{
     process::{self, SURVEY_SECONDS},
@@ -13,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// One seed in this many has the profile `beyond`, as in the long sweeps of `.ci/run full`.
 const BEYOND_ONE_IN: u64 = 6;
-/// The number of runs in one process. With more, an endless loop would take longer to reach its time limit.
+/// The number of runs in one process. The time limit of the process grows with this number, and an endless loop lasts
+/// until that limit.
 const BATCH_RUNS: usize = 16;
 
 /// A line of the worker's output: events, digest, seconds, violated oracle, and infections per reached mutant.
@@ -26,7 +28,7 @@ struct Run {
     events: u64,
     digest: u64,
     seconds: f64,
-    /// For each mutant that the run reaches, how often it would infect the run.
+    /// For each mutant that the run reaches, how often that mutant would infect the run if it were active.
     infections: BTreeMap<usize, u64>,
 }
 
@@ -72,8 +74,8 @@ impl Simulations {
         format!("{:016x}", xxh3_64(&bytes))
     }
 
-    /// Repeats runs with the mutant active until one fails or the budget is spent. Skips the first `row.runs` runs,
-    /// which are already done.
+    /// Repeats runs with the mutant active until one fails or the budget is spent. Skips the first `row.runs` runs
+    /// of the plan, which are already done.
     pub fn test(&self, mutant: usize, budget_events: u64, row: &mut Row) -> Result<(), String> {
         let plan = plan(&self.runs, mutant, budget_events);
         if row.verdict == Verdict::Pending {

@@ -26,7 +26,7 @@ use std::{
 pub const FIRST_SEEDS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 /// The cargo profile for these builds; it is optimised for quick rebuilds.
-const PROFILE: &str = "planted";
+const CARGO_PROFILE: &str = "planted";
 
 /// The time limit of a campaign. A bug can cause an endless loop that no oracle detects.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,8 +48,8 @@ pub struct CampaignResult {
     pub seconds: f64,
     /// The combined digest of the runs of those seeds.
     pub digest: String,
-    /// The first oracle that fired, and the scenario file of the failing seed; `None` if all seeds passed. For
-    /// [`FAILOVER`], the file is the report of the campaign.
+    /// The first oracle that fired, and the scenario file of the failing seed; `None` if nothing was found. If only the
+    /// failover times were out of tolerance, this is [`FAILOVER`] and the report of the campaign.
     pub caught: Option<(String, PathBuf)>,
 }
 
@@ -69,7 +69,7 @@ pub struct Trial {
 /// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ShrunkScenario {
-    /// The number of directives.
+    /// The number of lines in the file, without comments and blank lines.
     pub lines: usize,
     /// The duration of shrinking in seconds.
     pub seconds: f64,
@@ -102,8 +102,8 @@ impl Bench {
             }
         }
         let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
-        let first = FIRST_SEEDS[results.len() - 1];
-        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
+        let start = FIRST_SEEDS[results.len() - 1];
+        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
         let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
         let shrunk = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
@@ -141,12 +141,12 @@ impl Bench {
         let target = self.tree.scratch().join("target");
         let mut cargo = Command::new(&self.cargo);
         cargo.current_dir(self.tree.scratch()).env("CARGO_TARGET_DIR", &target);
-        let output = cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--profile", PROFILE]).output();
+        let output = cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--profile", CARGO_PROFILE]).output();
         let output = output.map_err(|error| format!("cannot start {}: {error}", self.cargo.display()))?;
         if !output.status.success() {
             return Err(format!("it does not compile:\n{}", String::from_utf8_lossy(&output.stderr).trim_end()));
         }
-        Ok(target.join(PROFILE).join("sim"))
+        Ok(target.join(CARGO_PROFILE).join("sim"))
     }
 }
 
@@ -178,7 +178,8 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 
-/// Runs seeds on one processor core until one fails. If none fails, compares the failovers with `figures`, if given.
+/// Runs seeds on a single processor core until a seed fails. If none fails and `figures` is given, compares the
+/// failover times with the reference figures in that file.
 fn campaign(
     simulator: &Path,
     seeds: std::ops::Range<u64>,
@@ -247,7 +248,7 @@ impl Trial {
         unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
     }
 
-    /// The oracles that fired, one per campaign.
+    /// The first oracle that fired in each campaign, skipping campaigns that found nothing.
     pub fn oracles(&self) -> impl Iterator<Item = &str> {
         self.results.iter().filter_map(|result| result.caught.as_ref()).map(|(oracle, _)| oracle.as_str())
     }
@@ -271,8 +272,8 @@ impl Trial {
 pub(super) mod tests {
     use super::*;
 
-    /// Builds a trial from the expected oracles and, per campaign, its seeds, its seconds and the oracle that fired.
-    pub fn trial(name: &str, oracles: &[&str], found: &[(u64, f64, Option<&str>)]) -> Trial {
+    /// Builds a trial whose spec expects `oracles`. Each campaign is given as (seeds run, seconds, oracle that fired).
+    pub fn trial(name: &str, oracles: &[&str], campaigns: &[(u64, f64, Option<&str>)]) -> Trial {
         let spec = Spec {
             name: name.into(),
             about: "It is wrong.".into(),
@@ -290,8 +291,8 @@ pub(super) mod tests {
         };
         let shrunk =
             ShrunkScenario { lines: 7, seconds: 1.5, reproduces_failure: true, file: PathBuf::from("small.ios") };
-        let shrunk = found.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
-        Trial { spec, results: found.iter().map(result).collect(), is_exercised: true, shrunk }
+        let shrunk = campaigns.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(shrunk);
+        Trial { spec, results: campaigns.iter().map(result).collect(), is_exercised: true, shrunk }
     }
 
     #[test]
@@ -302,11 +303,11 @@ pub(super) mod tests {
         assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
         let unexercised = Trial { is_exercised: false, ..missed };
         assert!(unexercised.error().unwrap().contains("never exercised"));
-        let other = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
-        assert!(other.error().unwrap().contains("window fires"));
-        let mut other = good.clone();
-        other.shrunk.as_mut().unwrap().reproduces_failure = false;
-        assert_eq!(other.error().unwrap(), "small.ios does not reproduce its expected violation");
+        let wrong_oracle = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
+        assert!(wrong_oracle.error().unwrap().contains("window fires"));
+        let mut unreproduced = good.clone();
+        unreproduced.shrunk.as_mut().unwrap().reproduces_failure = false;
+        assert_eq!(unreproduced.error().unwrap(), "small.ios does not reproduce its expected violation");
         assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).error(), None);
         assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).error().unwrap().contains("once fires"));
     }

@@ -6,8 +6,8 @@
 //! code without breaking any property. They exist because an oracle that fires for every change proves nothing.
 //!
 //! One spec at a time is built in a copy of the source tree ([`Tree`]). The copy is kept between specs, so only changed
-//! files are compiled again. Then three campaigns with different first seeds run on one processor core until each has
-//! found the bug ([`Bench`]).
+//! files are compiled again. Then [`Bench`] runs three campaigns on one processor core: each starts at a different seed
+//! and runs seeds until it has found the bug.
 //!
 //! No bugs are planted in the simulator itself, because each oracle already has a test that makes it fire. This module
 //! does not judge runs: the simulator that is built with the bug reports its own failures.

@@ -12,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Maximum number of seeds in a campaign. A bug that needs more counts as missed.
 const SEEDS_MAX: u64 = 100_000;
 
-/// Stands among the `oracles` of a bug that breaks no property, and that `sim failover` finds at the end of a campaign.
+/// A name that `oracles` may list although it is no oracle. It marks a bug that breaks no property, but changes the
+/// failover times: the comparison of `sim failover` finds such a bug at the end of a campaign.
 pub const FAILOVER: &str = "failover";
 
 /// A planted bug, or a harmless change.
@@ -86,8 +87,8 @@ impl Spec {
             };
             let count = if find.is_empty() { 0 } else { text.matches(find).count() };
             if count != 1 || find == replace {
-                let (file, first) = (file, find.lines().next().unwrap_or_default());
-                return Err(format!("its `find` text occurs {count} times in {file}, not once: {first:?}"));
+                let (file, first_line) = (file, find.lines().next().unwrap_or_default());
+                return Err(format!("its `find` text occurs {count} times in {file}, not once: {first_line:?}"));
             }
             edited.insert(file.clone(), text.replacen(find, replace, 1));
         }

@@ -35,8 +35,9 @@ const ERROR_PREFIX: &str = "WRONG: ";
 #[derive(Clone, PartialEq, Debug)]
 struct Row {
     name: String,
-    /// The description and the history.
+    /// The spec's `about` and `history`.
     texts: [String; 2],
+    /// The *caught by* cell.
     caught: String,
     seeds: u64,
     seconds: f64,
@@ -63,9 +64,9 @@ impl Row {
     fn parse(line: &str) -> Option<Self> {
         let line = line.strip_prefix("| ")?.strip_suffix(" |")?;
         let cells: Vec<&str> = line.split(" | ").collect();
-        let [name, about, history, caught, seeds, seconds, lines, shrinking] = cells[..] else { return None };
+        let [name, about, history, caught, seeds, seconds, lines, to_shrink] = cells[..] else { return None };
         let (seeds, seconds) = (seeds.parse().ok()?, seconds.parse().ok()?);
-        let shrunk = lines.parse().ok().zip(shrinking.parse().ok());
+        let shrunk = lines.parse().ok().zip(to_shrink.parse().ok());
         let texts = [about.into(), history.into()];
         Some(Self { name: name.into(), texts, caught: caught.into(), seeds, seconds, shrunk })
     }
@@ -86,8 +87,8 @@ pub fn verdict(trial: &Trial) -> String {
 }
 
 /// The whole page, with a row for each trial. Any other bug keeps its row from `old_page` if its spec still exists.
-pub fn page(trials: &[Trial], old_page: &str, exists: impl Fn(&str) -> bool) -> String {
-    let kept = old_page.lines().filter_map(Row::parse).filter(|row| exists(&row.name));
+pub fn page(trials: &[Trial], old_page: &str, spec_exists: impl Fn(&str) -> bool) -> String {
+    let kept = old_page.lines().filter_map(Row::parse).filter(|row| spec_exists(&row.name));
     let rows = kept.chain(trials.iter().map(Row::of)).map(|row| (row.name.clone(), row));
     let rows: BTreeMap<String, Row> = rows.collect();
     let (harmless, bugs): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| row.name.starts_with("harmless-"));
@@ -95,13 +96,14 @@ pub fn page(trials: &[Trial], old_page: &str, exists: impl Fn(&str) -> bool) -> 
     let found = bugs.iter().filter(|row| !row.caught.starts_with(ERROR_PREFIX)).count();
     let seeds = median(bugs.iter().map(|row| row.seeds as f64));
     let seconds = median(bugs.iter().map(|row| row.seconds));
-    let shrunk = |part: fn(&(usize, f64)) -> f64| median(bugs.iter().filter_map(|row| row.shrunk.as_ref().map(part)));
+    let shrunk_median =
+        |part: fn(&(usize, f64)) -> f64| median(bugs.iter().filter_map(|row| row.shrunk.as_ref().map(part)));
     let summary = format!(
         "{found} of {} bugs are caught; the median bug takes {seeds} seeds and {seconds:.2} s, and shrinks to {} \
          lines in {:.2} s.",
         bugs.len(),
-        shrunk(|(lines, _)| *lines as f64),
-        shrunk(|(_, seconds)| *seconds)
+        shrunk_median(|(lines, _)| *lines as f64),
+        shrunk_median(|(_, seconds)| *seconds)
     );
     let score = old_page.split_inclusive("\n\n").find(|text| text.starts_with(MUTATION_SCORE_PREFIX)).unwrap_or("");
     format!(

@@ -58,23 +58,24 @@ impl Tree {
     fn copy_folder(&self, folder: &Path, edited: &BTreeMap<String, String>) -> io::Result<()> {
         let copy = self.scratch.join(folder);
         fs::create_dir_all(&copy)?;
-        let mut names = Vec::new();
+        let mut workspace_names = Vec::new();
         for entry in fs::read_dir(self.root.join(folder))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
+            // Directly in `src`, every directory is a module, even one with a name like `planted`.
             let holds_modules = folder.ends_with("src");
             if kind.is_dir() && (holds_modules || is_source(&name.to_string_lossy())) {
                 self.copy_folder(&folder.join(&name), edited)?;
             } else if kind.is_file() {
                 self.copy_file(&folder.join(&name), edited)?;
             }
-            names.push(name);
+            workspace_names.push(name);
         }
         // Files that no longer exist in the workspace must be removed from the copy, because cargo finds some targets
         // by their location.
         for entry in fs::read_dir(&copy)? {
             let entry = entry?;
-            if !names.contains(&entry.file_name()) && entry.file_type()?.is_file() {
+            if !workspace_names.contains(&entry.file_name()) && entry.file_type()?.is_file() {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -123,12 +124,12 @@ mod tests {
         assert_eq!(read("core/src/planted/a.rs"), "core/src/planted/a.rs");
         assert!(!copy("core/target").exists() && !copy("docs").exists());
 
-        let old = fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap() - Duration::from_secs(9);
-        fs::File::options().write(true).open(copy("core/src/b.rs")).unwrap().set_modified(old).unwrap();
+        let mtime = fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap() - Duration::from_secs(9);
+        fs::File::options().write(true).open(copy("core/src/b.rs")).unwrap().set_modified(mtime).unwrap();
         let edited = BTreeMap::from([("core/src/planted/a.rs".to_string(), "bug".to_string())]);
         tree.update(&edited).unwrap();
         assert_eq!(read("core/src/planted/a.rs"), "bug");
-        assert_eq!(fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(), old, "not rewritten");
+        assert_eq!(fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(), mtime, "not rewritten");
 
         fs::remove_file(root.path().join("core/src/b.rs")).unwrap();
         tree.update(&BTreeMap::new()).unwrap();

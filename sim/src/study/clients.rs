@@ -21,8 +21,9 @@ const THINK_TIME_MAX: Span = Span::millis(5);
 
 #[derive(Debug)]
 pub(super) struct SimClient {
+    /// The client's state machine.
     machine: Client,
-    /// The member at each endpoint and the state of the connection to it.
+    /// For each endpoint, by its id: the member there, and the state of the connection to that member.
     calls: Vec<(NodeId, EndpointState)>,
     timer: Option<(Handle, Time)>,
     /// The request that the client sends again and again.
@@ -108,8 +109,8 @@ impl Cluster<'_> {
                 None => return,
             },
             Content::ConnectResult { endpoint, attempt, connection } => {
-                let (_, call) = &mut self.client(client).calls[endpoint];
-                match call.on_connect_result(endpoint, attempt, connection) {
+                let (_, state) = &mut self.client(client).calls[endpoint];
+                match state.on_connect_result(endpoint, attempt, connection) {
                     Some(input) => input,
                     None => return connection.into_iter().for_each(|connection| self.close_connection(connection)),
                 }
@@ -122,8 +123,8 @@ impl Cluster<'_> {
     /// The client's endpoint that currently uses this connection, if any.
     fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
         let entry = self.connections[connection.0 as usize];
-        let (_, call) = self.clients[usize::from(entry.client)].calls[entry.endpoint];
-        (call.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
+        let (_, state) = self.clients[usize::from(entry.client)].calls[entry.endpoint];
+        (state.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
     }
 
     pub(super) fn client_timer(&mut self, client_id: u8) {
@@ -152,15 +153,15 @@ impl Cluster<'_> {
         let sender = self.setup.nodes + client;
         match output {
             ClientOutput::Connect { endpoint: EndpointId(endpoint) } => {
-                let (node, call) = &mut self.client(client).calls[endpoint];
-                *call = EndpointState { attempt: call.attempt + 1, connection: None, is_connecting: true };
-                let (node, attempt) = (*node, call.attempt);
+                let (node, state) = &mut self.client(client).calls[endpoint];
+                *state = EndpointState { attempt: state.attempt + 1, connection: None, is_connecting: true };
+                let (node, attempt) = (*node, state.attempt);
                 self.send(sender, node.0, 0, Content::Connect { endpoint, attempt });
             }
             ClientOutput::Disconnect { endpoint } => {
-                let (_, call) = &mut self.client(client).calls[endpoint.0];
-                call.is_connecting = false;
-                if let Some(connection) = call.connection.take() {
+                let (_, state) = &mut self.client(client).calls[endpoint.0];
+                state.is_connecting = false;
+                if let Some(connection) = state.connection.take() {
                     self.close_connection(connection);
                 }
             }
@@ -178,9 +179,9 @@ impl Cluster<'_> {
                     Outcome::Done { .. } => self.meter.count_answer(began, now),
                     Outcome::NotDone { .. } | Outcome::Unknown { .. } => self.meter.count_failure(),
                 }
-                let (number, _) = self.client(client).last_request;
-                let words = [u64::from(client), number];
-                let think_time = self.choose.span((Span::ZERO, THINK_TIME_MAX), Stream::Think, &words);
+                let (request_number, _) = self.client(client).last_request;
+                let draw_key = [u64::from(client), request_number];
+                let think_time = self.choose.span((Span::ZERO, THINK_TIME_MAX), Stream::Think, &draw_key);
                 self.queue.put(now + think_time, Class::Ready, Scheduled::BeginOperation { client });
             }
             ClientOutput::Learned { endpoint, address } => {
@@ -198,7 +199,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// The client closes a connection. The close arrives after all earlier frames.
+    /// The client closes a connection. The member learns of it after all frames that the client sent earlier.
     fn close_connection(&mut self, connection: ConnectionId) {
         let ClientConnection { client, node, .. } = self.connections[connection.0 as usize];
         self.send(self.setup.nodes + client, node.0, 0, Content::Closed(connection));

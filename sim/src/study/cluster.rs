@@ -47,7 +47,7 @@ pub(super) enum Scheduled {
         peer: NodeId,
         up: bool,
     },
-    /// The end of a member's loop iteration.
+    /// An iteration of a member's event loop ends.
     Turn {
         node: NodeId,
     },
@@ -69,7 +69,7 @@ pub(super) enum Scheduled {
     Measure,
 }
 
-/// A frame in flight. Endpoints are numbered: first members, then clients.
+/// A frame in flight. `from` and `to` are numbers of machines: members come first, then clients.
 #[derive(Debug)]
 pub(super) struct Frame {
     pub(super) from: u8,
@@ -78,7 +78,9 @@ pub(super) struct Frame {
     pub(super) content: Content,
 }
 
-/// The content of a frame. Handshakes, resets and closed connections count as zero bytes.
+/// The content of a frame. Handshakes, resets and closed connections count as zero bytes. An `endpoint` is a position
+/// in the client's list of members. `Closed` tells a member that the client has closed the connection; `Broken` tells a
+/// client that the member's process has died.
 #[derive(Debug)]
 pub(super) enum Content {
     Peer(PeerMessage),
@@ -95,11 +97,12 @@ struct Machine {
     node: Option<Node<Store>>,
     disk: SimDisk,
     clock: Clock,
+    /// The view that the node leads, if any.
     leading: Option<View>,
     is_turn_scheduled: bool,
     timer: Option<(Handle, Time)>,
     disk_latency: Span,
-    /// Whether the machine has power. If so, it responds to connection attempts even when no node runs on it.
+    /// Whether the machine has power. If so, it responds to connection attempts even when its node is not running.
     is_powered: bool,
 }
 
@@ -125,8 +128,8 @@ pub(super) struct Cluster<'a> {
 pub fn run(setup: &Setup) -> Figures {
     let mut cluster = Cluster::new(setup);
     let end = Time::ZERO + WARM_UP + setup.conditions.duration;
-    while let Some(item) = cluster.queue.take(end) {
-        cluster.process_item(item);
+    while let Some(event) = cluster.queue.take(end) {
+        cluster.process_event(event);
     }
     cluster.meter.finish(end, usize::from(cluster.leader.0), cluster.digest)
 }
@@ -163,21 +166,21 @@ impl<'a> Cluster<'a> {
 
     /// Runs until the measurement begins.
     pub(super) fn warm_up(&mut self) {
-        while let Some(item) = self.queue.take(Time::ZERO + WARM_UP) {
-            self.process_item(item);
+        while let Some(event) = self.queue.take(Time::ZERO + WARM_UP) {
+            self.process_event(event);
         }
     }
 
-    /// Runs until this many more requests are answered. Returns the figures for that interval and the number of
+    /// Runs until `requests` more requests are answered. Returns the figures for that interval and the number of
     /// snapshots taken.
     pub(super) fn interval(&mut self, requests: u64) -> (Figures, u64) {
-        let members = self.members.len();
+        let member_count = self.members.len();
         self.meter.begin(self.now());
         while self.meter.answered() < requests {
-            let item = self.queue.take(Time(u64::MAX)).expect("heartbeats never end");
-            self.process_item(item);
+            let event = self.queue.take(Time(u64::MAX)).expect("heartbeats never end");
+            self.process_event(event);
         }
-        let meter = mem::replace(&mut self.meter, Meter::new(members));
+        let meter = mem::replace(&mut self.meter, Meter::new(member_count));
         let snapshots = meter.snapshots();
         (meter.finish(self.now(), usize::from(self.leader.0), self.digest), snapshots)
     }
@@ -195,10 +198,10 @@ impl<'a> Cluster<'a> {
         self.queue.now()
     }
 
-    fn process_item(&mut self, item: Scheduled) {
+    fn process_event(&mut self, event: Scheduled) {
         self.events += 1;
         self.digest = mix(self.digest.rotate_left(5) ^ self.now().0);
-        match item {
+        match event {
             Scheduled::Switch(frame) => self.forward(frame),
             Scheduled::Arrive(frame) => self.arrive(frame),
             Scheduled::Start { node } => self.start(node),
@@ -372,7 +375,7 @@ impl<'a> Cluster<'a> {
         self.feed(id, Input::Disk { op, result: DiskResult::Done });
     }
 
-    /// A timer fires; if the deadline has moved, it is rescheduled.
+    /// Handles a member's timer: wakes the node, or schedules the timer again if the node's deadline has moved.
     fn on_timer(&mut self, id: NodeId) {
         let now = self.now();
         let member = self.member(id);
@@ -385,7 +388,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Schedules a member's timer, never later than its deadline.
+    /// Makes sure that a member's timer fires no later than the node's deadline. An earlier timer is kept.
     fn schedule_timer(&mut self, id: NodeId) {
         let now = self.queue.now();
         let member = &mut self.members[usize::from(id.0)];
@@ -416,7 +419,8 @@ impl<'a> Cluster<'a> {
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;
-        let nth = |position: u8| NodeId((leader.0 + position) % nodes);
+        // The member `offset` places after the leader, in the order of ids.
+        let nth = |offset: u8| NodeId((leader.0 + offset) % nodes);
         let fault = self.setup.fault;
         for (from, to) in (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))) {
             if from != to && fault.cuts(from, to, nodes) {

@@ -1,9 +1,9 @@
 //! Endurance test: one cluster commits a million requests, and neither the cost of a commit nor the disk and memory
 //! usage is allowed to grow.
 //!
-//! The run is divided into ten intervals of equal work. Deterministic figures are checked: events, messages, bytes and
-//! disk operations per commit, latency in simulated time, and the size of the disks. Memory is checked as well, because
-//! a leak is visible under any machine load. Processor time is only printed, because it depends on that load.
+//! The run is divided into ten intervals of equal work. The deterministic figures are checked: events, messages, bytes
+//! and disk operations per commit, latency in simulated time, and disk usage. Memory is checked as well, because a leak
+//! is visible however busy the host is. Processor time is only printed, because it depends on the host's load.
 
 use super::{
     cluster::Cluster,
@@ -23,8 +23,8 @@ const GROWTH_MAX: f64 = 0.05;
 const SEGMENT_BYTES: u64 = 128 << 10;
 /// The permitted growth in disk usage, in bytes. Usage fluctuates as snapshots and segments are created and removed.
 const DISK_SLACK: u64 = 4 * SEGMENT_BYTES;
-/// The permitted growth in memory after the first interval, in bytes: allocators keep freed memory, and usage peaks
-/// late.
+/// The permitted growth in memory after the first interval, in bytes. Some growth is expected, because allocators keep
+/// freed memory, and usage reaches its peak late in the run.
 const MEMORY_SLACK: u64 = 16 << 20;
 
 /// The resources this process has used so far; `None` where the system does not report them.
@@ -44,11 +44,11 @@ pub struct Interval {
     pub events: u64,
     /// The number of snapshots taken by all members.
     pub snapshots: u64,
-    /// The size in bytes of the fullest disk at the end.
+    /// The bytes used on the fullest disk at the end.
     pub disk: u64,
-    /// Processor time in nanoseconds.
+    /// Processor time used during this interval, in nanoseconds.
     pub cpu_nanos: Option<u64>,
-    /// Resident memory at the end in bytes.
+    /// Resident memory at the end, in bytes.
     pub memory: Option<u64>,
 }
 
@@ -67,7 +67,7 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
     Setup { nodes: 3, phase2_size: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
 }
 
-/// Runs a cluster for this many commits, in intervals. `usage` is called after each interval.
+/// Runs a cluster for this many commits, in intervals. `usage` is called at the start and after each interval.
 pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interval> {
     let mut cluster = Cluster::new(setup);
     cluster.warm_up();
@@ -75,13 +75,13 @@ pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interv
     let mut intervals = Vec::new();
     for nth in 0..INTERVALS {
         let requests = commits * (nth + 1) / INTERVALS - commits * nth / INTERVALS;
-        let events = cluster.events();
+        let events_before = cluster.events();
         let (figures, snapshots) = cluster.interval(requests);
-        let now = usage();
-        let cpu_nanos = now.cpu_nanos.zip(before.cpu_nanos).map(|(now, before)| now.saturating_sub(before));
-        let (events, disk) = (cluster.events() - events, cluster.disk_bytes());
-        intervals.push(Interval { figures, events, snapshots, disk, cpu_nanos, memory: now.memory });
-        before = now;
+        let after = usage();
+        let cpu_nanos = after.cpu_nanos.zip(before.cpu_nanos).map(|(after, before)| after.saturating_sub(before));
+        let (events, disk) = (cluster.events() - events_before, cluster.disk_bytes());
+        intervals.push(Interval { figures, events, snapshots, disk, cpu_nanos, memory: after.memory });
+        before = after;
     }
     intervals
 }
@@ -146,9 +146,9 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
         let _ = write!(text, "{nth:>8}{:>9}", interval.figures.commits);
         COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.of)(interval)));
         let shown = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.2}"));
-        let cpu_nanos = interval.cpu_nanos.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
+        let cpu_micros = interval.cpu_nanos.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
         let (disk, memory) = (mib(interval.disk), shown(interval.memory.map(mib)));
-        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", interval.snapshots, shown(cpu_nanos));
+        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", interval.snapshots, shown(cpu_micros));
     }
     text += "\nEvents, messages, bytes, disk operations and processor time are per commit.\n\n";
     for finding in findings {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn cost_per_commit_does_not_grow_with_snapshots() {
+    fn cost_per_commit_does_not_grow_when_snapshots_are_taken() {
         let intervals = short_run(100);
         let findings = findings(&intervals);
         let holds = |finding: &Finding| finding.holds || finding.claim.starts_with("p99");

@@ -8,7 +8,7 @@ use super::{
 };
 use iosdb_core::Participant;
 
-/// Maximum time without a leader, in election timeouts.
+/// Maximum time without answers after a fault of the leader, in election timeouts.
 pub const OUTAGE_TIMEOUTS_MAX: f64 = 4.0;
 /// Maximum latency with one dead or slow follower, as a multiple of the latency of a healthy cluster.
 pub const LATENCY_RATIO_MAX: f64 = 2.0;
@@ -43,7 +43,7 @@ pub fn mode(study: &Study, name: &str) -> Option<Mode> {
     MODES.iter().find(|mode| mode.name == name && study.plan.modes.contains(mode)).copied()
 }
 
-/// A ratio and the cluster in which it was measured.
+/// A ratio, and in `at` a description of the cluster in which it was measured.
 struct Ratio {
     value: f64,
     at: String,
@@ -56,23 +56,24 @@ fn format_range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// For each cluster size, the ratio of the figure `of` between two cells of the grid. A size is skipped if either cell
-/// is missing, or if a single member is a majority.
+/// For each cluster size, divides the figure that `of` computes for one cell of the grid by that for another. `cells`
+/// selects the two, each by its phase 2 quorum size and mode. A cluster size is skipped if either cell is missing, or
+/// if a single member is a majority.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
-    let figures = |nodes: u8, cell: Option<(u8, Mode)>| {
+    let value_in = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (phase2_size, mode) = cell?;
         study.cell(nodes, phase2_size, mode).map(of)
     };
     let ratio = |nodes: &u8| {
         let [one, other] = cells(*nodes);
-        Some(Ratio { value: figures(*nodes, one)? / figures(*nodes, other)?, at: format!("n={nodes}") })
+        Some(Ratio { value: value_in(*nodes, one)? / value_in(*nodes, other)?, at: format!("n={nodes}") })
     };
     study.plan.nodes.iter().filter(|nodes| Setup::majority(**nodes) > 1).filter_map(ratio).collect()
 }
 
 /// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
-/// must never be worse, and it must be better wherever it has fewer members to wait for. (It need not be better with
-/// delegates in a cluster of three: even with majority quorums, a delegate there waits only for the leader.)
+/// must never be worse, and it must be better wherever it has fewer members to wait for. So it need not be better with
+/// delegates in a cluster of three: even with majority quorums, a delegate there waits only for the leader.
 fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);
@@ -81,6 +82,7 @@ fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
         return Vec::new();
     }
     let name = mode.name;
+    // `growth_max` is set exactly for the modes with delegates.
     let better = |gain: f64, ratio: &Ratio| gain > 1.0 + NOISE || mode.growth_max.is_some() && ratio.at == "n=3";
     vec![
         Finding {
@@ -113,13 +115,13 @@ fn thrifty(study: &Study) -> Vec<Finding> {
             claim: "thrifty: throughput is higher than with a broadcast if the leader's uplink is saturated; ratio"
                 .to_string(),
             measured: format_range(&throughput),
-            holds: largest.value > 1.0 + NOISE || !is_uplink_full(study),
+            holds: largest.value > 1.0 + NOISE || !is_uplink_busy(study),
         },
     ]
 }
 
 /// Whether the leader of the largest cluster, when broadcasting, uses its uplink at least half of the time.
-fn is_uplink_full(study: &Study) -> bool {
+fn is_uplink_busy(study: &Study) -> bool {
     let (Some(simple), Some(nodes)) = (mode(study, "simple"), study.plan.nodes.iter().max()) else { return false };
     let Some(figures) = study.cell(*nodes, Setup::majority(*nodes), simple) else { return false };
     let sending_seconds = figures.leader_sent_bytes as f64 * 8.0 / study.plan.conditions.bits_per_second as f64;
@@ -161,14 +163,14 @@ pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
 }
 
 fn outages(study: &Study) -> Option<Finding> {
-    let worst = |(run, gaps): (&Run, Vec<f64>)| {
+    let worst_of_group = |(run, gaps): (&Run, Vec<f64>)| {
         let Setup { nodes, phase2_size, mode, fault, .. } = &run.setup;
         Ratio {
             value: gaps[gaps.len() - 1],
             at: format!("{}, n={nodes}, Q2={phase2_size}, {}", fault.name(), mode.name),
         }
     };
-    let worst: Vec<Ratio> = gaps_in_timeouts(study).into_iter().map(worst).collect();
+    let worst: Vec<Ratio> = gaps_in_timeouts(study).into_iter().map(worst_of_group).collect();
     (!worst.is_empty()).then(|| Finding {
         claim: format!("service resumes within {OUTAGE_TIMEOUTS_MAX} election timeouts; worst run of each outage"),
         measured: format_range(&worst),
@@ -179,16 +181,17 @@ fn outages(study: &Study) -> Option<Finding> {
 fn followers(study: &Study) -> Vec<Finding> {
     let runs: Vec<&Run> = study.part(Part::Followers).collect();
     let finding_for = |fault: Fault| {
-        let ratio = |runs: &[&Run]| {
-            let healthy = runs[0].figures.latency[2].0 as f64;
-            let faulty = runs.iter().find(|run| run.setup.fault == fault)?;
+        // The three runs of one cluster: healthy, with a dead follower, and with a slow one.
+        let ratio = |triple: &[&Run]| {
+            let healthy_p99 = triple[0].figures.latency[2].0 as f64;
+            let faulty = triple.iter().find(|run| run.setup.fault == fault)?;
             // Skipped with forwarding: clients stay connected to the slow member, so they have to wait for it.
             if faulty.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }
             let Setup { phase2_size, mode, .. } = &faulty.setup;
             Some(Ratio {
-                value: faulty.figures.latency[2].0 as f64 / healthy,
+                value: faulty.figures.latency[2].0 as f64 / healthy_p99,
                 at: format!("Q2={phase2_size}, {}", mode.name),
             })
         };

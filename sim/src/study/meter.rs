@@ -114,12 +114,13 @@ impl Meter {
 
     pub fn count_message(&mut self, kind: MessageKind, bytes: u64) {
         if self.started_at.is_some() {
-            let (messages, sum) = self.kinds.entry(kind).or_default();
+            let (messages, total_bytes) = self.kinds.entry(kind).or_default();
             *messages += 1;
-            *sum += bytes;
+            *total_bytes += bytes;
         }
     }
 
+    /// Counts a completed disk operation of any kind.
     pub fn count_sync(&mut self) {
         self.syncs += u64::from(self.started_at.is_some());
     }
@@ -145,13 +146,13 @@ impl Meter {
     /// Computes the figures. `leader` is the leader at the start of the measurement.
     pub fn finish(mut self, now: Time, leader: usize, digest: u64) -> Figures {
         self.latencies.sort_unstable();
-        let total = |position: usize| self.sent[position] + self.received[position];
+        let traffic = |member: usize| self.sent[member] + self.received[member];
         Figures {
             commits: self.latencies.len() as u64,
             duration: now.since(self.started_at.expect("a run ends after measuring began")),
             latency: [50, 90, 99].map(|percent| percentile(&self.latencies, percent)),
             messages: self.kinds.values().map(|(messages, _)| messages).sum(),
-            busiest_member_bytes: (0..self.sent.len()).map(total).max().unwrap_or(0),
+            busiest_member_bytes: (0..self.sent.len()).map(traffic).max().unwrap_or(0),
             leader_sent_bytes: self.sent[leader],
             kinds: self.kinds,
             syncs: self.syncs,
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn longest_gap_includes_the_tail_and_warm_up_is_excluded() {
+    fn longest_gap_includes_time_after_last_answer_and_warm_up_is_excluded() {
         let mut meter = Meter::new(2);
         meter.count_sent(0, 99);
         meter.count_answer(Time(0), Time(5));

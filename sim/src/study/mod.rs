@@ -3,20 +3,20 @@
 //! A study is a list of runs, each a pure function of its [`Setup`], and an evaluation of their figures. It answers
 //! three questions ([`Part`]): the cost of a commit for every cluster size, quorum size and mode; the time without
 //! answers after the leader fails completely or partly; and the effect of one dead or slow follower on the latency of
-//! all clients. The expected answers are checked in [`findings`], so a study can fail.
+//! all clients. The expected results are checked in [`findings`], so a study can fail.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | [`setup`] | the parameters of a run: cluster, mode, conditions, fault |
 //! | [`cluster`], `clients` | the run: real nodes, real clients, simulated time |
 //! | [`wires`] | the network: bandwidth, distance, queues |
-//! | [`meter`] | counters |
+//! | [`meter`] | what is counted during a run, and the figures computed from it |
 //! | [`findings`] | expected results, and whether they are met |
 //! | [`endurance`] | one long run, divided into tenths |
 //! | [`table`], [`page`], [`plot`] | output as text, CSV and one HTML page |
 //!
 //! A study deliberately leaves out randomness in the network, faults other than the one in the setup, and checks of the
-//! answers. Ordinary simulator runs cover all of these. Floats are only used to present figures.
+//! replies that clients get. Ordinary simulator runs cover all of these. Floats are only used to present figures.
 
 pub mod cluster;
 mod clients;
@@ -180,7 +180,7 @@ impl Study {
         self.runs.iter().filter(move |run| run.part == part)
     }
 
-    /// The figures of one cell of the grid, if it was studied.
+    /// The figures of the `Grid` run with this cluster size, quorum size and mode, if it was studied.
     pub fn cell(&self, nodes: u8, phase2_size: u8, mode: Mode) -> Option<&Figures> {
         let wanted = |run: &&Run| {
             (run.setup.nodes, run.setup.phase2_size, run.setup.mode.name) == (nodes, phase2_size, mode.name)

@@ -55,8 +55,8 @@ impl Plot {
 
         writeln!(svg, r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{}">"#, escape(&self.title))?;
         writeln!(svg, r#"<text x="{MARGIN_LEFT}" y="16" class="title">{}</text>"#, escape(&self.title))?;
-        for step in 0..=4 {
-            let value = y_max * f64::from(step) / 4.0;
+        for tick in 0..=4 {
+            let value = y_max * f64::from(tick) / 4.0;
             let at = y(value);
             writeln!(svg, r#"<line x1="{MARGIN_LEFT}" y1="{at:.1}" x2="{right_edge}" y2="{at:.1}" class="grid"/>"#)?;
             writeln!(
@@ -88,10 +88,10 @@ impl Plot {
             writeln!(svg, r#"<polyline points="{}" fill="none" stroke-width="2" {style}/>"#, line.join(" "))?;
             for (a, b) in &series.points {
                 let title = format!("{}: {a}, {}", escape(&series.name), format_tick(*b));
-                let (a, b) = (x(*a), y(*b));
+                let (cx, cy) = (x(*a), y(*b));
                 writeln!(
                     svg,
-                    r#"<circle cx="{a:.1}" cy="{b:.1}" r="3" fill="{colour}"><title>{title}</title></circle>"#
+                    r#"<circle cx="{cx:.1}" cy="{cy:.1}" r="3" fill="{colour}"><title>{title}</title></circle>"#
                 )?;
             }
         }
@@ -115,8 +115,8 @@ fn round_up(value: f64) -> f64 {
         return 1.0;
     }
     let power = 10f64.powf(value.log10().floor());
-    let steps = [1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0];
-    power * steps.into_iter().find(|step| step * power >= value).unwrap_or(10.0)
+    let factors = [1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0];
+    power * factors.into_iter().find(|factor| factor * power >= value).unwrap_or(10.0)
 }
 
 /// Formats a number with few enough digits for an axis.

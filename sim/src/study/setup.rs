@@ -62,7 +62,7 @@ impl PartialEq for Mode {
 impl Eq for Mode {}
 
 /// The fault that occurs when the measurement begins. `L` is the leader at that time, and `a`, `b`... are the members
-/// that follow it in the order of ids.
+/// that come after it in the order of ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     None,
@@ -76,7 +76,8 @@ pub enum Fault {
     Constrained,
     /// Only links between neighbours remain: L-a-b-...
     Chained,
-    /// The cluster is split into two halves that cannot reach each other. One member reaches both: L a | b | c d.
+    /// The cluster is split into two halves that cannot reach each other, and one member that reaches both. With five
+    /// members, `b` is that bridge: L a | b | c d.
     Bridge,
     /// All messages from L to members are lost.
     LeaderMute,
@@ -120,7 +121,8 @@ impl Fault {
         }
     }
 
-    /// Whether messages from one member to another are lost. Members are numbered from the leader, which is 0.
+    /// Whether messages from one member to another are lost. `from` and `to` count from the leader: L is 0, `a` is 1,
+    /// and so on.
     pub fn cuts(self, from: u8, to: u8, nodes: u8) -> bool {
         let bridge = nodes / 2;
         match self {
@@ -193,7 +195,7 @@ impl Setup {
     /// The largest cluster that can be studied.
     pub const NODES_MAX: u8 = MEMBERS_MAX as u8;
 
-    /// The size of a majority. Larger phase 2 quorums have no advantage.
+    /// The size of a majority. It is the largest phase 2 quorum that is studied, because larger ones have no advantage.
     pub fn majority(nodes: u8) -> u8 {
         nodes / 2 + 1
     }

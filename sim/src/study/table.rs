@@ -118,6 +118,7 @@ fn grid(study: &Study) -> Table {
     }
 }
 
+/// The table cells that describe a cluster: n, Q2, Q1 and the mode.
 fn cluster_cells(setup: &Setup) -> [String; 4] {
     let q1 = setup.nodes + 1 - setup.phase2_size;
     [setup.nodes.to_string(), setup.phase2_size.to_string(), q1.to_string(), setup.mode.name.to_string()]
@@ -144,17 +145,18 @@ fn outages(study: &Study) -> Table {
 
 fn followers(study: &Study) -> Table {
     let runs: Vec<&Run> = study.part(Part::Followers).collect();
-    let row = |runs: &[&Run]| {
-        let p99 = |position: usize| millis(runs[position].figures.latency[2]);
-        let mut cells = cluster_cells(&runs[0].setup).to_vec();
+    // The three runs of one cluster: healthy, with a dead follower, and with a slow one.
+    let row = |triple: &[&Run]| {
+        let p99 = |position: usize| millis(triple[position].figures.latency[2]);
+        let mut cells = cluster_cells(&triple[0].setup).to_vec();
         cells.push(format!("{:.1}", p99(0)));
-        for position in 1..runs.len() {
+        for position in 1..triple.len() {
             cells.push(format!("{:.1}", p99(position)));
             cells.push(format!("{:.2}", p99(position) / p99(0)));
         }
         cells
     };
-    assert!(runs.chunks(3).all(|runs| runs[0].setup.fault == Fault::None), "the healthy run comes first");
+    assert!(runs.chunks(3).all(|triple| triple[0].setup.fault == Fault::None), "the healthy run comes first");
     Table {
         title: "99th percentile of latency in ms with one follower dead, or ten times slower, and its ratio to the \
                 latency of a healthy cluster"

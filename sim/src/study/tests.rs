@@ -21,9 +21,9 @@ fn small_plan(parts: &[Part], nodes: &[u8]) -> Plan {
 #[test]
 fn study_depends_on_seed_but_not_on_thread_count() {
     let plan = small_plan(&[Part::Grid], &[3]);
-    let one = plan.clone().run(1, &|| {});
-    assert_eq!(one, plan.clone().run(3, &|| {}));
-    assert_ne!(one.digest(), Plan { seed: 8, ..plan }.run(1, &|| {}).digest());
+    let one_thread = plan.clone().run(1, &|| {});
+    assert_eq!(one_thread, plan.clone().run(3, &|| {}));
+    assert_ne!(one_thread.digest(), Plan { seed: 8, ..plan }.run(1, &|| {}).digest());
 }
 
 #[test]
@@ -31,13 +31,14 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let study = small_plan(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
     let majority = |nodes, mode| study.cell(nodes, Setup::majority(nodes), mode).unwrap();
     for mode in MODES {
-        let (one, three) = (study.cell(5, 1, mode).unwrap(), majority(5, mode));
-        assert!(one.throughput() > three.throughput(), "{}", mode.name);
-        assert!(one.latency[0] < three.latency[0], "{}", mode.name);
+        let (q2_of_1, q2_of_3) = (study.cell(5, 1, mode).unwrap(), majority(5, mode));
+        assert!(q2_of_1.throughput() > q2_of_3.throughput(), "{}", mode.name);
+        assert!(q2_of_1.latency[0] < q2_of_3.latency[0], "{}", mode.name);
     }
     let [simple, thrifty, delegated] = [MODES[0], MODES[1], MODES[2]];
     let median_ms = table::millis(majority(5, simple).latency[0]);
     assert!((40.0..60.0).contains(&median_ms), "two round trips plus transmission time, not {median_ms} ms");
+    // The bytes that the leader sends per commit.
     let out = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent_bytes);
     assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(5, simple)), "four copies of the value, not {}", out(5, simple));
     assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(9, thrifty)), "four copies, not {}", out(9, thrifty));

@@ -35,15 +35,16 @@ pub struct Wires {
     bits_per_second: u64,
     hop_latency: Span,
     wires: Vec<Wire>,
+    /// For each ordered pair of endpoints, at its `pair_index`: whether frames in that direction are lost.
     cut: Vec<bool>,
 }
 
 impl Wires {
-    /// Creates `ends` endpoints, each with an uplink and a downlink of the given rate and latency.
-    pub fn new(ends: usize, bits_per_second: u64, hop_latency: Span) -> Self {
+    /// Creates the endpoints, one per machine, each with an uplink and a downlink of the given rate and latency.
+    pub fn new(endpoints: usize, bits_per_second: u64, hop_latency: Span) -> Self {
         assert!(bits_per_second > 0, "the caller checks the rate");
         let wire = Wire { uplink_free_at: Time::ZERO, downlink_free_at: Time::ZERO, slowdown: 1 };
-        Self { bits_per_second, hop_latency, wires: vec![wire; ends], cut: vec![false; ends * ends] }
+        Self { bits_per_second, hop_latency, wires: vec![wire; endpoints], cut: vec![false; endpoints * endpoints] }
     }
 
     /// Sends a frame. Returns the time of its arrival at the switch, or `None` if the sender's buffer is full.
@@ -71,18 +72,18 @@ impl Wires {
 
     /// From now on frames from one endpoint to the other are lost.
     pub fn cut(&mut self, from: usize, to: usize) {
-        let position = self.position(from, to);
-        self.cut[position] = true;
+        let pair = self.pair_index(from, to);
+        self.cut[pair] = true;
     }
 
     /// Whether frames in this direction are lost.
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cut[self.position(from, to)]
+        self.cut[self.pair_index(from, to)]
     }
 
-    /// Divides the bandwidth of an endpoint by this factor, and multiplies its latency by the same factor.
-    pub fn slow_down(&mut self, end: usize, times: u64) {
-        self.wires[end].slowdown = times;
+    /// Divides the bandwidth of an endpoint by `factor`, and multiplies its latency by the same factor.
+    pub fn slow_down(&mut self, endpoint: usize, factor: u64) {
+        self.wires[endpoint].slowdown = factor;
     }
 
     /// The time that an empty message, such as a handshake or a reset, takes between two endpoints.
@@ -91,13 +92,13 @@ impl Wires {
     }
 
     /// The transmission time of a frame on a link of this endpoint, and the link's propagation delay.
-    fn costs(&self, end: usize, bytes: u64) -> (Span, Span) {
-        let slowdown = self.wires[end].slowdown;
+    fn costs(&self, endpoint: usize, bytes: u64) -> (Span, Span) {
+        let slowdown = self.wires[endpoint].slowdown;
         let nanos = (bytes * 8 * SECOND).div_ceil(self.bits_per_second);
         (Span(nanos * slowdown), self.hop_latency.times(slowdown))
     }
 
-    fn position(&self, from: usize, to: usize) -> usize {
+    fn pair_index(&self, from: usize, to: usize) -> usize {
         from * self.wires.len() + to
     }
 }
@@ -169,8 +170,10 @@ mod tests {
     #[test]
     fn send_buffer_is_limited_to_one_minute() {
         let mut wires = wires();
-        let minute = 75_000_000;
-        assert!(wires.send(ms(0), 0, minute).is_some() && wires.send(ms(0), 0, minute).is_some());
+        let one_minute_of_bytes = 75_000_000;
+        assert!(
+            wires.send(ms(0), 0, one_minute_of_bytes).is_some() && wires.send(ms(0), 0, one_minute_of_bytes).is_some()
+        );
         assert_eq!(wires.send(ms(0), 0, 1), None);
         assert!(wires.send(ms(60_000), 0, 1).is_some());
     }

@@ -29,7 +29,7 @@ const PARTIAL_PREFACE_LEN: usize = 20;
 const GARBAGE_SIZE: usize = 4096;
 /// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each active connection gets one turn per this many ticks.
+/// Each connection of [`ActiveClients`] gets one turn to send per this many ticks.
 const TICKS_PER_TURN: usize = 1000;
 const TICK: Duration = Duration::from_millis(1);
 
@@ -52,7 +52,7 @@ impl ClientCounts {
     }
 }
 
-/// The ports of one member.
+/// The addresses of the member that is abused.
 #[derive(Clone, Copy, Debug)]
 pub struct Targets {
     pub client: SocketAddr,
@@ -72,7 +72,7 @@ pub struct AbuseStats {
     pub handshakes_closed: usize,
 }
 
-/// The open connections, and the thread that sends on the active ones.
+/// The idle connections, and the thread that runs all other connections.
 pub struct AbusiveClients {
     idle: Vec<TcpStream>,
     active_thread: JoinHandle<AbuseStats>,
@@ -126,7 +126,8 @@ struct ActiveClients {
 impl ActiveClients {
     fn new(targets: Targets, counts: ClientCounts) -> Self {
         let noise = (0..GARBAGE_SIZE as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        // Besides random bytes: the beginning of a large request, repeated braces, and another protocol.
+        // Besides random bytes: the beginning of a large request, repeated braces, and the beginning of a TLS
+        // handshake.
         let mut large = frame(&ClientRequest::new(
             0,
             Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; 1 << 20]) },
@@ -159,8 +160,8 @@ impl ActiveClients {
     }
 
     fn run_turn(&mut self, number: usize) {
-        if let Some(number) = number.checked_sub(self.counts.garbage + self.counts.deaf) {
-            return self.run_etcd_turn(number);
+        if let Some(etcd_number) = number.checked_sub(self.counts.garbage + self.counts.deaf) {
+            return self.run_etcd_turn(etcd_number);
         }
         let is_deaf = number >= self.counts.garbage;
         let bytes =
@@ -180,16 +181,16 @@ impl ActiveClients {
         }
     }
 
-    /// Runs one turn of an etcd client: it sends once per connection, and reconnects if the member has closed it.
-    fn run_etcd_turn(&mut self, number: usize) {
+    /// Runs one turn of an etcd client: it sends once per connection, and reconnects after the member closes one.
+    fn run_etcd_turn(&mut self, etcd_number: usize) {
         let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.stats;
         // A client that never reads cannot tell that its connection was closed.
-        let (bytes, close_count) = match number % 3 {
+        let (bytes, close_count) = match etcd_number % 3 {
             0 => (&self.garbage_payloads[0][..], Some(etcd_garbage_closed)),
             1 => (&HTTP2_PREFACE[..PARTIAL_PREFACE_LEN], Some(handshakes_closed)),
             _ => (&self.range_request[..], None),
         };
-        let slot = &mut self.sockets[self.counts.garbage + self.counts.deaf + number];
+        let slot = &mut self.sockets[self.counts.garbage + self.counts.deaf + etcd_number];
         if let Some(close_count) = close_count
             && slot.take_if(|socket| !is_open(socket)).is_some()
         {
@@ -205,7 +206,7 @@ impl ActiveClients {
 /// The client's side of the HTTP/2 handshake, and a gRPC call that reads the large value.
 fn range_request() -> Vec<u8> {
     const PATH: &str = "/etcdserverpb.KV/Range";
-    let frame = |kind, flags, payload: &[u8]| {
+    let http2_frame = |kind, flags, payload: &[u8]| {
         let length = payload.len() as u8;
         [&[0, 0, length, kind, flags, 0, 0, 0, 1][..], payload].concat()
     };
@@ -213,7 +214,7 @@ fn range_request() -> Vec<u8> {
     let headers = [&[0x83, 0x86, 0x04, PATH.len() as u8][..], PATH.as_bytes(), b"\x41\x01h"].concat();
     let range = [&[10, LARGE_KEY.len() as u8][..], LARGE_KEY].concat();
     let message = [&[0, 0, 0, 0, range.len() as u8][..], &range].concat();
-    [HTTP2_PREFACE, &frame(1, 4, &headers), &frame(0, 1, &message)].concat()
+    [HTTP2_PREFACE, &http2_frame(1, 4, &headers), &http2_frame(0, 1, &message)].concat()
 }
 
 fn frame<M: Framed>(message: &M) -> Vec<u8> {

@@ -125,17 +125,18 @@ fn run_on_cluster(
 ) -> Result<Exit, CommandError> {
     let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
     write_large_value(&global).or_else(|error| check().and(Err(error)))?;
-    let client = leader(endpoints)?;
-    let position = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
-    let etcd = position.and_then(|position| etcd.get(position)).map_or(Ok(client), |address| resolve(address))?;
-    let targets = Targets { client, etcd };
+    let leader_client = leader(endpoints)?;
+    let position = endpoints.iter().position(|endpoint| *endpoint == leader_client.to_string());
+    let leader_etcd =
+        position.and_then(|position| etcd.get(position)).map_or(Ok(leader_client), |address| resolve(address))?;
+    let targets = Targets { client: leader_client, etcd: leader_etcd };
     let servers = Servers::find(endpoints);
     let plan = plan(&global, bench);
-    let mut baseline = None;
+    let mut memory_baseline = None;
     let (mut turns, mut stats) = (Vec::new(), Vec::new());
     for _ in 0..bench.turns {
         let undisturbed = load::run(&plan, &servers, None, &mut |_, _| {})?;
-        baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
+        memory_baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
         let abusive = AbusiveClients::connect(targets, counts)
             .map_err(|error| CommandError::system("connect the abusive clients", error))?;
         let disturbed = load::run(&plan, &servers, None, &mut |_, _| {});
@@ -143,7 +144,7 @@ fn run_on_cluster(
         check()?;
         turns.push((undisturbed, disturbed?));
     }
-    let memory_growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
+    let memory_growth = memory_baseline.map(|baseline| baseline.growth()).unwrap_or_default();
     let report = AbuseReport { counts, turns, stats, memory_growth, p99_ratio_max: bench.at_most };
     report.print(&global)?;
     match report.violations() {
@@ -194,7 +195,7 @@ fn plan(global: &Global, bench: &AbuseOptions) -> Plan {
 
 struct AbuseReport {
     counts: ClientCounts,
-    /// The measurements without and with the abusive clients.
+    /// For each turn, the measurements without and with the abusive clients.
     turns: Vec<(Measurement, Measurement)>,
     stats: Vec<AbuseStats>,
     /// The memory growth of each member in bytes, in ascending order.

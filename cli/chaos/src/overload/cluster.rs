@@ -7,10 +7,10 @@ use iosdb_harness::LocalCluster;
 use std::path::Path;
 
 /// Disables snapshots. A snapshot would use half of a slow disk's throughput for several load steps, and
-/// their results would not be comparable with the others.
+/// the results of those steps would not be comparable with those of the other steps.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
-/// The members are killed when this value is dropped.
+/// The members and their bottleneck. The members are killed when this value is dropped.
 pub struct ThrottledCluster {
     members: LocalCluster,
     relay: Relay,
@@ -44,7 +44,7 @@ impl ThrottledCluster {
         Ok(())
     }
 
-    /// Fails if the writes so far have bypassed the slow disks.
+    /// Fails if the disks are the bottleneck, but no write so far has been throttled.
     pub fn check_limit(&self) -> Result<(), CommandError> {
         if self.disks.as_ref().map(SlowDisks::throttled_bytes).transpose()? == Some(0) {
             let message = "no write was slowed down: a slow disk needs a dynamically linked build of ios, and a \

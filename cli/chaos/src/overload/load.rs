@@ -1,4 +1,4 @@
-//! The writers. Each write has a key of its own, so that its effect can be compared with its outcome at the end.
+//! The writers. Each write has a key of its own, so that its reported outcome can be checked at the end.
 
 use iosdb::{
     bench::{measurement::Measurement, schedule::Schedule},
@@ -56,10 +56,10 @@ impl Writers {
     }
 
     /// Measures the capacity in writes per second, with a closed loop.
-    pub fn measure_capacity(&mut self, window: Span) -> Result<f64, CommandError> {
+    pub fn measure_capacity(&mut self, length: Span) -> Result<f64, CommandError> {
         let idle_clients = [self.driver.now(); CAPACITY_CLIENTS].into();
         let schedule = Schedule::Closed { idle_clients, interval: Span::ZERO };
-        match self.run(schedule, CAPACITY_WARM_UP, window, CAPACITY_TIMEOUT)? {
+        match self.run(schedule, CAPACITY_WARM_UP, length, CAPACITY_TIMEOUT)? {
             measured if measured.done_in_window > 0 => Ok(measured.per_second()),
             _ => Err(CommandError::new(Exit::Error, "no write succeeded: raise --mbits, or lower --value-size")),
         }
@@ -67,9 +67,9 @@ impl Writers {
 
     /// Offers `rate` writes per second, regardless of their outcomes. Queues may grow until the first timeouts, so the
     /// measurement begins only after one `timeout`.
-    pub fn offer_load(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
+    pub fn offer_load(&mut self, rate: u64, length: Span, timeout: Span) -> Result<Measurement, CommandError> {
         let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, idle_clients: u32::MAX };
-        self.run(schedule, timeout, window, timeout)
+        self.run(schedule, timeout, length, timeout)
     }
 
     /// Compares all outcomes with the keys that exist.
@@ -82,12 +82,12 @@ impl Writers {
         &mut self,
         mut schedule: Schedule,
         warm_up: Span,
-        span: Span,
+        length: Span,
         timeout: Span,
     ) -> Result<Measurement, CommandError> {
         let window_start = self.driver.now() + warm_up;
-        let window = window_start..window_start + span;
-        let mut measured = Measurement { window: span, ..Measurement::new(0) };
+        let window = window_start..window_start + length;
+        let mut measured = Measurement { window: length, ..Measurement::new(0) };
         let mut pending: BTreeMap<OperationId, (u64, Time)> = BTreeMap::new();
         let next_due = |schedule: &Schedule| schedule.next_due().filter(|due| *due < window.end);
         while next_due(&schedule).is_some() || !pending.is_empty() {

@@ -102,9 +102,9 @@ fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledClus
     cluster.check_limit()?;
     let lease = refresher.grant(LEASE_TTL).map_err(no_answer_error)?;
     let mut steps = Vec::new();
-    for load in LOAD_FACTORS {
-        let offered_per_second = (load * capacity).ceil() as u64;
-        notice(format_args!("{load} times the capacity: {offered_per_second} writes per second"));
+    for load_factor in LOAD_FACTORS {
+        let offered_per_second = (load_factor * capacity).ceil() as u64;
+        notice(format_args!("{load_factor} times the capacity: {offered_per_second} writes per second"));
         let round_before = cluster.highest_round();
         let (stop, stopped) = channel();
         let (written, refreshes) = std::thread::scope(|scope| {
@@ -117,7 +117,7 @@ fn measure(global: &Global, bench: &OverloadOptions, cluster: &mut ThrottledClus
         cluster.check()?;
         // If the leader has stepped down, count one election even if no candidate has begun a round yet.
         let elections = cluster.highest_round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
-        steps.push(Step { load, offered_per_second, writes: written?, refreshes, elections });
+        steps.push(Step { load: load_factor, offered_per_second, writes: written?, refreshes, elections });
     }
     cluster.limit(None)?;
     // This put is a barrier: writes that are still queued take effect before it.

@@ -35,7 +35,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// A percentile of the latency of successful writes; `None` if there were none.
+    /// A quantile of the latency of successful writes; `None` if there were none.
     pub fn latency(&self, quantile: f64) -> Option<Span> {
         (!self.writes.puts.is_empty()).then(|| Span(self.writes.puts.value_at_quantile(quantile)))
     }
@@ -149,7 +149,7 @@ impl Report {
 mod tests {
     use super::*;
 
-    /// The violations of a good run after `corrupt` has changed it.
+    /// The violations of a good run after `corrupt` has changed its last step or its audit.
     fn violations(corrupt: fn(&mut Step, &mut Audit)) -> String {
         let step = |load, done_in_window| {
             let writes = Measurement { done_in_window, ..Measurement::new(0) };

@@ -41,9 +41,9 @@ impl RelayedPair {
         started_at.elapsed()
     }
 
-    /// Whether nothing arrives at member `at` for 150 ms.
-    fn is_silent(&self, at: usize) -> bool {
-        let end = &self.ends[1 - at];
+    /// Whether nothing arrives at member `receiver` for 150 ms.
+    fn is_silent(&self, receiver: usize) -> bool {
+        let end = &self.ends[1 - receiver];
         end.set_read_timeout(Some(Duration::from_millis(150))).unwrap();
         let read = (&*end).read(&mut [0; 16]);
         end.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
@@ -52,7 +52,7 @@ impl RelayedPair {
 }
 
 #[test]
-fn bytes_and_closes_pass_both_ways() {
+fn bytes_pass_both_ways_and_a_close_reaches_the_other_end() {
     let pair = RelayedPair::new();
     pair.transfer(1, b"up");
     pair.transfer(0, &vec![7; 3 * CHUNK_SIZE + 5]);
@@ -131,7 +131,7 @@ fn a_connection_closes_after_losing_bytes() {
 }
 
 #[test]
-fn a_reset_closes_held_connections_but_not_later_ones() {
+fn a_reset_closes_a_connection_with_held_bytes_and_a_new_one_works() {
     let pair = RelayedPair::new();
     pair.relay.set(1, 0, LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     (&pair.ends[0]).write_all(b"stuck").unwrap();

@@ -4,7 +4,7 @@ use crate::{assert_success, ios_chaos};
 use serde_json::Value;
 
 #[test]
-fn report_measures_the_slowdown_by_abusive_clients() {
+fn report_measures_the_slowdown_caused_by_abusive_clients() {
     let root = tempfile::tempdir().unwrap();
     let abuse = |options: &[&str]| {
         let mut command = ios_chaos("abuse --turns 1 --seconds 3", root.path());

@@ -42,8 +42,8 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
         let Outcome::Done { answers, .. } = &operation.outcome else { return false };
         answers.iter().any(|answer| matches!(answer, iosdb_checker::history::Answer::Written { .. }))
     });
-    let id = format!("\"id\":{},", first_write.expect("at least one write succeeded"));
-    let falsify = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id) {
+    let id_field = format!("\"id\":{},", first_write.expect("at least one write succeeded"));
+    let falsify = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id_field) {
         true => line.replace("\"ok\"", "\"fail\"").split(",\"revision\"").next().unwrap().to_owned() + "}",
         false => line.to_owned(),
     };
@@ -53,7 +53,7 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
 }
 
 #[test]
-fn a_used_directory_and_a_misspelt_fault_are_refused() {
+fn a_non_empty_directory_and_a_misspelt_fault_are_refused() {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("mine"), "precious").unwrap();
     let output = chaos(&["--cycles", "1"], root.path());

@@ -12,11 +12,15 @@ fn measure(bottleneck: &str) {
     let report = report(&output);
     let has_passed = report["violations"].as_array().unwrap().is_empty();
     assert_eq!(output.status.code(), Some(if has_passed { 0 } else { 8 }), "{report}");
-    // A leader that sends each batch to only one follower may alternate between them, which can double the capacity.
+    // A leader that sends each batch to only one follower may take the followers in turn, which can double the
+    // capacity.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
-    let highest = &report["steps"][4];
-    assert!(highest["load"] == 10.0 && highest["window_ns"] == 1_000_000_000, "{report}");
-    assert!(highest["goodput_per_second"].as_f64() > Some(0.0) && highest["not_done"].as_u64() > Some(0), "{report}");
+    let highest_step = &report["steps"][4];
+    assert!(highest_step["load"] == 10.0 && highest_step["window_ns"] == 1_000_000_000, "{report}");
+    assert!(
+        highest_step["goodput_per_second"].as_f64() > Some(0.0) && highest_step["not_done"].as_u64() > Some(0),
+        "{report}"
+    );
     for count in ["not_done_but_written", "done_but_missing", "refused_but_unknown"] {
         assert_eq!(report[count], 0, "{report}");
     }

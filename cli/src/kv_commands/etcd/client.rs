@@ -46,10 +46,10 @@ impl EtcdClient {
         let address = url.split_once("://").map_or(url, |(_, address)| address);
         let socket = connect(address, timeout).map_err(CallError::unavailable)?;
         socket.set_nodelay(true).map_err(CallError::unavailable)?;
-        let limit = Some(until(Time::ZERO, Time::ZERO + timeout));
+        let socket_timeout = Some(until(Time::ZERO, Time::ZERO + timeout));
         socket
-            .set_write_timeout(limit)
-            .and_then(|()| socket.set_read_timeout(limit))
+            .set_write_timeout(socket_timeout)
+            .and_then(|()| socket.set_read_timeout(socket_timeout))
             .map_err(CallError::unavailable)?;
         let stream = Stream::new(socket, address, tls).map_err(CallError::unavailable)?;
         let (client, clock) = (Client::new(url), Clock::default());
@@ -111,7 +111,7 @@ impl EtcdClient {
                 calls.push(self.open("/etcdserverpb.Lease/LeaseTimeToLive", &request)?);
             }
             for (lease, call) in chunk.iter().zip(calls) {
-                let response: LeaseTimeToLiveResponse = self.reply(call)?;
+                let response: LeaseTimeToLiveResponse = self.await_reply(call)?;
                 if response.ttl >= 0 {
                     ttls.push((*lease, Span::secs(response.granted_ttl.max(1) as u64)));
                 }
@@ -127,9 +127,9 @@ impl EtcdClient {
             let calls: Vec<ClientCall> =
                 chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
-                match self.reply(call) {
-                    // If the connection is lost, all calls fail at once, so that the remaining ones do not each wait
-                    // for the timeout.
+                match self.await_reply(call) {
+                    // If the connection is lost, give up at once. Otherwise each remaining call would wait for the
+                    // timeout.
                     Err(error) if error.is_unavailable() => return Err(error),
                     result => results.push(result),
                 }
@@ -164,16 +164,16 @@ impl EtcdClient {
         }
     }
 
-    /// Waits until `end`, and receives messages meanwhile.
-    pub fn wait(&mut self, end: Time) -> Result<(), CallError> {
-        while self.exchange(end)? {}
+    /// Waits until `deadline`, and receives messages meanwhile.
+    pub fn wait(&mut self, deadline: Time) -> Result<(), CallError> {
+        while self.exchange(deadline)? {}
         Ok(())
     }
 
     /// Calls a unary method.
     pub fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CallError> {
         let call = self.open(path, request)?;
-        self.reply(call)
+        self.await_reply(call)
     }
 
     /// Opens a call and sends one message on it. An etcd member that has no leader refuses the call.
@@ -188,7 +188,7 @@ impl EtcdClient {
     }
 
     /// Waits for the single reply of a unary call.
-    fn reply<R: Message + Default>(&mut self, mut call: ClientCall) -> Result<R, CallError> {
+    fn await_reply<R: Message + Default>(&mut self, mut call: ClientCall) -> Result<R, CallError> {
         call.close();
         let mut reply = None;
         loop {

@@ -39,11 +39,11 @@ pub fn export(
     connection: &mut Connection,
     global: &Global,
     url: &str,
-    etcd: &Etcd,
+    etcd_options: &Etcd,
     replace: bool,
 ) -> Result<Exit, CommandError> {
     let to_error = |error| CopyError::from(error).into_command_error();
-    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(to_error)?;
+    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd_options)?, global.timeout).map_err(to_error)?;
     if !replace && !etcd.page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
         let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";
@@ -91,16 +91,16 @@ struct EtcdCursor {
 impl Export<'_> {
     /// Copies repeatedly, until a pass finds no change since the previous pass.
     fn copy(&mut self) -> Result<Comparison, CopyError> {
-        self.compare()?;
+        self.make_equal()?;
         for _ in 0..COMPARISONS_MAX {
-            let end = self.etcd.now() + QUIET_PERIOD;
-            self.etcd.wait(end)?;
-            let compared = self.compare()?;
-            if !compared.has_changed {
+            let quiet_until = self.etcd.now() + QUIET_PERIOD;
+            self.etcd.wait(quiet_until)?;
+            let comparison = self.make_equal()?;
+            if !comparison.has_changed {
                 // Leases without keys are copied too, because clients may hold them.
                 let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
                 self.grant(leases.into_iter().collect())?;
-                return Ok(compared);
+                return Ok(comparison);
             }
         }
         Err(CopyError::Fatal(CommandError::new(
@@ -109,8 +109,8 @@ impl Export<'_> {
         )))
     }
 
-    /// Makes etcd equal to Ios as it is now.
-    fn compare(&mut self) -> Result<Comparison, CopyError> {
+    /// One pass: compares etcd with Ios as it is now, and writes the differences to etcd.
+    fn make_equal(&mut self) -> Result<Comparison, CopyError> {
         let mut pages = Pages::new(b"", None, None, Part::Entries).map_err(CopyError::Fatal)?;
         let mut in_etcd = EtcdCursor { page: VecDeque::new(), next: Some(FIRST_KEY) };
         let (mut keys, mut has_changed) = (0, false);
@@ -127,8 +127,9 @@ impl Export<'_> {
                 }
             }
             let lease_of = |put: &PutRequest| LeaseId(put.lease.cast_unsigned());
-            let ended = self.grant(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
-            puts.retain(|put| !ended.contains(&lease_of(put)));
+            let ended_leases =
+                self.grant(puts.iter().map(lease_of).filter(|lease| *lease != LeaseId::NONE).collect())?;
+            puts.retain(|put| !ended_leases.contains(&lease_of(put)));
             has_changed |= !puts.is_empty();
             for (put, result) in puts.iter().zip(self.etcd.call_all("/etcdserverpb.KV/Put", &puts)?) {
                 result.map_err(|error| {
@@ -145,7 +146,7 @@ impl Export<'_> {
     }
 
     /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
-    /// had no lease: its absence from Ios cannot be due to an expired lease.
+    /// had no lease. Such a key cannot have left Ios by expiring, so a client must have written to one of the stores.
     fn delete_before(&mut self, in_etcd: &mut EtcdCursor, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {

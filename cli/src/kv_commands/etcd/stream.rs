@@ -21,8 +21,8 @@ pub enum Stream {
 }
 
 /// Reads the certificates given on the command line for `url`.
-pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
-    let authority = match (url.starts_with("https://"), &etcd.cacert) {
+pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
+    let ca_path = match (url.starts_with("https://"), &options.cacert) {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
         (true, None) => {
@@ -33,8 +33,8 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
             return Err(CommandError::new(Exit::Usage, "--cacert requires an address that begins with https://"));
         }
     };
-    let client_identity = etcd.cert.as_deref().zip(etcd.key.as_deref());
-    let config = client_config(authority, client_identity, b"h2")
+    let client_identity = options.cert.as_deref().zip(options.key.as_deref());
+    let config = client_config(ca_path, client_identity, b"h2")
         .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(Some(Arc::new(config)))
 }

@@ -20,11 +20,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Small segment files, because a faulty disk is slow to create them.
+/// Small segment files, because a faulty disk is slow to create large ones.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
-/// The text that the runbook quotes for a condition. It must appear in the log and in the doctor's finding. The text is
-/// empty if the condition is only a warning.
+/// The text that the runbook quotes for a condition, and that must appear in the log and in the doctor's finding. The
+/// text is empty if the condition is only a warning.
 fn runbook_text(name: &str) -> String {
     let runbook = read("docs/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
@@ -39,6 +39,7 @@ fn metric_of(name: &str) -> String {
 }
 
 fn metrics(cluster: &Cluster, id: u8) -> String {
+    // Waits until the port is open.
     connect(cluster.http_address(id));
     get(cluster.http_address(id), "/metrics").1
 }
@@ -172,7 +173,8 @@ fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    // `etcdctl endpoint health` sends a read and this request. Reads still work, so this request must fail.
+    // `etcdctl endpoint health` sends a read and this request. Reads still work, so only a failure of this request can
+    // make it report the stall.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }
@@ -316,7 +318,7 @@ fn exceeded_client_limits_are_reported() {
     let mut encoder = iosdb_core::wire::Encoder::default();
     let mut frame = |request| encoder.encode(&request).unwrap().concat();
     let hello = frame(iosdb_core::message::ClientRequest::new(0, iosdb_core::message::Body::Hello));
-    let read = frame(iosdb_core::message::ClientRequest::new(
+    let large_read = frame(iosdb_core::message::ClientRequest::new(
         1,
         iosdb_core::message::Body::Read {
             mode: iosdb_core::message::ReadMode::Leader,
@@ -329,7 +331,7 @@ fn exceeded_client_limits_are_reported() {
         let _ = socket.write_all(&[&hello, bytes].concat());
         socket
     };
-    let incomplete: Vec<_> = (0..6).map(|_| open(&read[..read.len() - 1])).collect();
+    let incomplete: Vec<_> = (0..6).map(|_| open(&large_read[..large_read.len() - 1])).collect();
     assert_reported(&cluster, 0, "client-memory");
     drop(incomplete);
     let mut idle: Vec<_> = (0..9).map(|_| open(b"")).collect();

@@ -10,7 +10,7 @@ const FOREIGN_CLUSTER: ClusterInfo = ClusterInfo { id: ClusterId(9), members: 1,
 /// The behaviour of an endpoint.
 #[derive(Clone, Copy, Debug)]
 enum Endpoint {
-    /// A member: its id, its cluster, and a prefix. The cluster lists the addresses `PREFIX0`, `PREFIX1` and so on.
+    /// A member: its id, its cluster, and the prefix of the addresses that it reports: "a" gives `a0`, `a1` and so on.
     Member(u8, ClusterInfo, &'static str),
     /// A member whose cluster is not bootstrapped yet.
     NotBootstrapped,
@@ -22,16 +22,16 @@ enum Endpoint {
 
 use Endpoint::{Down, Member, NotBootstrapped, Silent};
 
-/// Runs a client for up to half a minute. Returns the cluster to which its read is sent, or the reason why it was not
-/// sent.
+/// Runs a client for up to half a minute. Returns the id of the cluster to which its read is sent, or the reason why
+/// the read was not sent.
 fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
     let addresses: Vec<String> = given.iter().map(|(address, _)| address.to_string()).collect();
     let mut harness = Harness::without_cluster(addresses, options());
     harness.submit(1, Access::Read, Span::secs(30));
-    let mut seen = 0;
+    let mut seen_bytes = 0;
     loop {
-        let new_output = harness.script[seen..].to_string();
-        seen = harness.script.len();
+        let new_output = harness.script[seen_bytes..].to_string();
+        seen_bytes = harness.script.len();
         for line in new_output.lines() {
             let connect_to = line.strip_prefix("  connect e").map(|endpoint| endpoint.parse::<usize>().unwrap());
             if let Some(endpoint) = connect_to {
@@ -53,7 +53,7 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
             let Member(_, cluster, _) = given[endpoint.0].1 else { panic!("{request:?} is sent to nobody") };
             return Ok(cluster.id.0);
         }
-        if harness.script.len() == seen {
+        if harness.script.len() == seen_bytes {
             harness.wake();
         }
     }
@@ -95,7 +95,7 @@ fn foreign_cluster_at_one_of_three_endpoints_is_not_chosen() {
 }
 
 #[test]
-fn single_endpoint_accepts_any_cluster() {
+fn client_with_a_single_endpoint_accepts_any_cluster() {
     assert_chooses(&[("a0", Member(0, FOREIGN_CLUSTER, "a"))], Some(FOREIGN_CLUSTER));
     assert_chooses(&[("load-balancer", Member(2, OWN_CLUSTER, "a"))], Some(OWN_CLUSTER));
     assert_chooses(
@@ -118,15 +118,15 @@ fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
         );
         assert_chooses(&[("n0", alias(0)), ("n2", third)], Some(OWN_CLUSTER));
     }
-    let one = Member(0, FOREIGN_CLUSTER, "127.0.0.");
-    assert_chooses(&[("localhost", one), ("127.0.0.0", one)], Some(FOREIGN_CLUSTER));
+    let only_member = Member(0, FOREIGN_CLUSTER, "127.0.0.");
+    assert_chooses(&[("localhost", only_member), ("127.0.0.0", only_member)], Some(FOREIGN_CLUSTER));
     assert_chooses(&[("n0", Member(0, FOREIGN_CLUSTER, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OWN_CLUSTER));
     // No quorum answers, so nothing could be committed there, and the endpoints might belong to any cluster.
     assert_chooses(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
 }
 
 #[test]
-fn small_phase2_quorum_needs_fewer_responses() {
+fn cluster_with_a_small_phase2_quorum_is_chosen_after_fewer_answers() {
     let five = ClusterInfo { members: 5, quorum: 2, ..OWN_CLUSTER };
     let alias = |node| Member(node, five, "10.0.0.");
     let down = ["n2", "n3", "n4"].map(|name| (name, Down));

@@ -27,8 +27,8 @@ fn redirect_moves_all_operations_to_the_leader() {
     "#]]);
 }
 
-/// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer. Returns the number of
-/// refusals before the leader is found.
+/// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer. The endpoint `leader`
+/// serves the read instead of refusing it. Returns the number of refusals before the leader is found.
 fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
     let mut harness =
         Harness::with_options(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
@@ -45,7 +45,7 @@ fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
                 let endpoint: usize = endpoint[1..].parse().unwrap();
                 match (&answers[endpoint], request) {
                     (None, _) => {}
-                    (Some(_), members) if members.starts_with("members") => {
+                    (Some(_), text) if text.starts_with("members") => {
                         harness.members(endpoint, &[]);
                     }
                     _ if endpoint == leader => {
@@ -69,17 +69,17 @@ fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
 
 #[test]
 fn leader_is_found_despite_wrong_redirects() {
-    let nobody = || Some(NO_LEADER);
+    let no_leader = || Some(NO_LEADER);
     let redirect = |node| Some(leader_is(node));
-    assert_eq!(refusals_until_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
+    assert_eq!(refusals_until_leader(&[no_leader(), no_leader(), no_leader(), no_leader(), no_leader()], 4), 4);
     // Two nodes that redirect to each other come first in the ring.
-    assert!(refusals_until_leader(&[redirect(1), redirect(0), nobody(), nobody(), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[redirect(1), redirect(0), no_leader(), no_leader(), no_leader()], 4) <= 10);
     // Nodes redirect to a node that knows no leader. That node is second in the ring in one case, first in the other.
-    assert!(refusals_until_leader(&[redirect(1), nobody(), redirect(1), redirect(1), nobody()], 4) <= 10);
-    assert!(refusals_until_leader(&[nobody(), redirect(0), redirect(0), redirect(0), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[redirect(1), no_leader(), redirect(1), redirect(1), no_leader()], 4) <= 10);
+    assert!(refusals_until_leader(&[no_leader(), redirect(0), redirect(0), redirect(0), no_leader()], 4) <= 10);
     // One node redirects to a node whose endpoint is unknown. The unidentified endpoints are dead.
-    assert!(refusals_until_leader(&[redirect(9), nobody(), None, None, nobody()], 1) <= 3);
-    assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[redirect(9), no_leader(), None, None, no_leader()], 1) <= 3);
+    assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), no_leader()], 4) <= 10);
 }
 
 #[test]
@@ -98,28 +98,28 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
 fn without_a_leader_attempts_back_off() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Span::secs(3600)).up(0);
-    let tries = |harness: &Harness| harness.script.matches("<- read").count();
-    let mut wait = || {
-        let (before, refused_at) = (tries(&harness), harness.now);
+    let attempts = |harness: &Harness| harness.script.matches("<- read").count();
+    let mut measure_wait = || {
+        let (before, refused_at) = (attempts(&harness), harness.now);
         harness.refuse_read(0, 1, NO_LEADER);
-        while tries(&harness) == before {
+        while attempts(&harness) == before {
             harness.wake();
         }
         harness.now.since(refused_at)
     };
-    let waits: Vec<Span> = (0..22).map(|_| wait()).collect();
+    let waits: Vec<Span> = (0..22).map(|_| measure_wait()).collect();
     let ClientOptions { backoff_min, backoff_max, .. } = options();
     assert!(waits[..15].iter().all(|wait| *wait <= backoff_min.times(4)), "{waits:?}");
     assert!(waits[21] >= Span(backoff_max.0 / 2), "{waits:?}");
     // The first redirect is followed at once, no matter how long the cluster had no leader.
-    let before = tries(&harness);
+    let before = attempts(&harness);
     harness.refuse_read(0, 1, leader_is(1)).members(0, &[(0, "x0"), (1, "x1")]);
-    while tries(&harness) == before {
+    while attempts(&harness) == before {
         harness.wake();
     }
-    let before = tries(&harness);
+    let before = attempts(&harness);
     harness.refuse_read(0, 1, leader_is(1)).up(2);
-    assert_eq!(tries(&harness), before + 1, "{}", harness.script);
+    assert_eq!(attempts(&harness), before + 1, "{}", harness.script);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     "#]]);
 }
 
-/// After a lost answer or a leader change, a client must not be stuck with the only member that it knows.
+/// After a lost answer to `Members` or a leader change, a client must not be stuck with the only member that it knows.
 #[test]
 fn an_unknown_address_of_the_leader_is_asked_for_again() {
     let mut harness = Harness::new(1);
@@ -271,9 +271,9 @@ fn an_unknown_address_of_the_leader_is_asked_for_again() {
     assert_eq!(harness.members_request_count(0), 3, "the address is known now");
 }
 
-/// A lost `Members` request is repeated even while no leader is known, because another member might know one.
+/// An unanswered `Members` request is repeated even while the node knows no leader: another member might know one.
 #[test]
-fn lost_members_response_is_retried_without_a_leader() {
+fn unanswered_members_request_is_repeated_while_no_leader_is_known() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Read, Span::secs(3600)).up(0);
     let nobody_leads = Refusal::NotLeader { leader: None };
@@ -377,7 +377,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
 }
 
 #[test]
-fn silent_node_causes_failover_despite_short_deadlines() {
+fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() {
     let mut harness = Harness::with_options(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
     harness.read(0).up(0).answer_read(0, 0);
     harness.script.clear();
@@ -413,14 +413,14 @@ fn after_enough_failed_attempts_one_election_is_suggested() {
     }
     let suggestions = |harness: &Harness| harness.script.matches("<- suggest").count();
     assert_eq!(suggestions(&harness), 1, "{}", harness.script);
-    let last = "(Retried { operation: OperationId(0), attempt: 3 })\n  e0 <- write 1/0 #1 acked 0: p0\n";
-    assert!(harness.script.ends_with(last), "{}", harness.script);
+    let last_lines = "(Retried { operation: OperationId(0), attempt: 3 })\n  e0 <- write 1/0 #1 acked 0: p0\n";
+    assert!(harness.script.ends_with(last_lines), "{}", harness.script);
     // The answer to the suggestion settles nothing, and the other write fails too, without another suggestion.
-    let connection = harness.last_tag(0, |request| {
+    let suggestion_tag = harness.last_tag(0, |request| {
         if let ClientRequest { tag, body: Body::Suggest, .. } = request { Some(*tag) } else { None }
     });
     harness.script.clear();
-    harness.receive(0, "done", ClientResponse::Done { tag: connection });
+    harness.receive(0, "done", ClientResponse::Done { tag: suggestion_tag });
     assert_eq!(harness.script, "> e0 says done\n");
     for _ in 0..2 {
         harness.refuse_write(0, 2, NO_LEADER).wake();

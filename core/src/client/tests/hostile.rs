@@ -24,6 +24,7 @@ struct Connection {
 
 /// A request that may still be executed: a leader has accepted it, or it is in transit on a broken connection.
 struct PendingRequest {
+    /// When it is executed or, if it is in transit, when it arrives.
     at: Time,
     endpoint: usize,
     connection_id: u64,
@@ -56,15 +57,17 @@ struct World {
     /// Requests that are still in transit to a node, although their connections have broken.
     in_transit: Vec<PendingRequest>,
     sessions: BTreeMap<SessionId, ServerSession>,
+    /// How often the write with each payload was executed.
     executed: BTreeMap<Bytes, u64>,
     revision: u64,
+    /// The access, payload and deadline of each operation, by operation id.
     submitted: Vec<(Access, Bytes, Time)>,
     outcomes: BTreeMap<OperationId, (Time, Outcome)>,
     notes: Vec<ClientNote>,
 }
 
 impl World {
-    /// With odd seeds, the client is given only one member. The first member it asks reports all or some of the others.
+    /// With odd seeds, the client is given only one endpoint. A member reports all addresses or, at times, only `a0`.
     fn new(seed: u64) -> Self {
         let given_endpoints = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
@@ -106,10 +109,10 @@ impl World {
                 self.deliver(endpoint);
             }
             self.execute();
-            if self.chance(200) {
+            if self.one_in(200) {
                 self.depose();
             }
-            if self.chance(150) {
+            if self.one_in(150) {
                 self.sessions.pop_first();
             }
             if self.client.deadline().is_some_and(|deadline| deadline <= self.now) {
@@ -120,7 +123,7 @@ impl World {
     }
 
     /// True with probability 1/`n` while the cluster is hostile, and never afterwards.
-    fn chance(&mut self, n: u64) -> bool {
+    fn one_in(&mut self, n: u64) -> bool {
         random_below(&mut self.rng, n) == 0 && self.now < HOSTILE_UNTIL
     }
 
@@ -179,14 +182,14 @@ impl World {
 
     fn connect(&mut self) {
         for endpoint in core::mem::take(&mut self.connecting) {
-            if self.chance(4) {
+            if self.one_in(4) {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
-            } else if !self.chance(10) {
+            } else if !self.one_in(10) {
                 self.last_connection_id += 1;
                 // Until the client has a cluster, the test puts a foreign member only at e0, and only if several
                 // endpoints were given. A client with a single endpoint would accept any cluster.
                 let may_be_foreign = endpoint == 0 && self.given_endpoints > 1 || self.client.cluster().is_some();
-                let is_foreign = may_be_foreign && self.chance(6);
+                let is_foreign = may_be_foreign && self.one_in(6);
                 self.foreign_connections += u64::from(is_foreign);
                 self.connections.insert(
                     endpoint,
@@ -202,7 +205,7 @@ impl World {
         self.connecting.retain(|connecting| *connecting != endpoint);
         let Some(connection) = self.connections.remove(&endpoint) else { return };
         for request in connection.requests {
-            if self.chance(2) {
+            if self.one_in(2) {
                 let at = self.now + Span::millis(random_below(&mut self.rng, 400));
                 self.in_transit.push(PendingRequest { at, endpoint, connection_id: connection.connection_id, request });
             }
@@ -211,7 +214,7 @@ impl World {
 
     /// Delivers the traffic of one connection.
     fn deliver(&mut self, endpoint: usize) {
-        if self.connections.contains_key(&endpoint) && self.chance(80) {
+        if self.connections.contains_key(&endpoint) && self.one_in(80) {
             self.break_connection(endpoint);
             self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
         }
@@ -220,11 +223,11 @@ impl World {
         {
             let connection_id = connection.connection_id;
             self.serve(endpoint, connection_id, request);
-            if self.chance(3) {
+            if self.one_in(3) {
                 break;
             }
         }
-        while !self.chance(3)
+        while !self.one_in(3)
             && let Some(connection) = self.connections.get_mut(&endpoint)
             && let Some(response) = connection.responses.pop_front()
         {
@@ -251,8 +254,8 @@ impl World {
             return;
         }
         if let ClientRequest { tag, body: Body::Members, .. } = request {
-            let reported = if self.chance(3) { 1 } else { NODES };
-            let members = addresses(reported).into_iter().enumerate();
+            let reported_count = if self.one_in(3) { 1 } else { NODES };
+            let members = addresses(reported_count).into_iter().enumerate();
             let members = members.map(|(node, address)| (NodeId(node as u8), address)).collect();
             let node = NodeId(self.node_at_endpoint[endpoint] as u8);
             let (cluster, members) = match self.connections.get(&endpoint) {
@@ -266,37 +269,37 @@ impl World {
             );
             return;
         }
-        let leader_hint = if self.chance(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
-        let leader = (!self.chance(4)).then_some(NodeId(leader_hint as u8));
-        let refusal = if self.chance(40) {
+        let leader_hint = if self.one_in(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
+        let leader = (!self.one_in(4)).then_some(NodeId(leader_hint as u8));
+        let refusal = if self.one_in(40) {
             Some(Refusal::NotReady)
         } else if self.node_at_endpoint[endpoint] != self.leader {
             Some(Refusal::NotLeader { leader })
-        } else if self.chance(20) {
+        } else if self.one_in(20) {
             Some(Refusal::Overloaded { retry_after: Span::millis(random_below(&mut self.rng, 3) * 20) })
-        } else if self.chance(40) {
+        } else if self.one_in(40) {
             Some(Refusal::Invalid("injected by the test".into()))
         } else {
             None
         };
         if let Some(refusal) = refusal {
             self.answer(endpoint, connection_id, ClientResponse::Refused { request: request.key(), refusal });
-        } else if !self.chance(30) {
+        } else if !self.one_in(30) {
             let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
             self.log.push(PendingRequest { at: self.now + Span::millis(delay), endpoint, connection_id, request });
         }
     }
 
-    /// Elects another node. Requests that the old leader accepted might still be executed, whatever the old leader
+    /// Elects a random node. Requests that the old leader accepted might still be executed, whatever the old leader
     /// answered.
     fn depose(&mut self) {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
-            if self.chance(2) {
+            if self.one_in(2) {
                 let (request, refusal) = (pending.request.key(), Refusal::Deposed { leader: None });
                 self.answer(pending.endpoint, pending.connection_id, ClientResponse::Refused { request, refusal });
             }
-            if self.chance(2) {
+            if self.one_in(2) {
                 pending.at = pending.at + Span::millis(random_below(&mut self.rng, 100));
                 self.log.push(pending);
             }
@@ -361,7 +364,7 @@ impl World {
     }
 }
 
-/// Checks the outcome of one operation, and returns its kind for the final count.
+/// Checks the outcome of one operation, and returns the label under which the test counts that outcome.
 fn check_outcome(world: &World, number: usize) -> &'static str {
     let (access, payload, deadline) = &world.submitted[number];
     let executions = world.executed.get(payload).copied().unwrap_or(0);
@@ -394,9 +397,9 @@ fn outcomes_are_correct_under_random_faults() {
         for number in 0..world.submitted.len() {
             let kind = check_outcome(&world, number);
             *counts.entry(kind).or_default() += 1;
-            let is_calm = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
+            let is_due_after_faults = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
             assert!(
-                !is_calm || matches!(kind, "done" | "read"),
+                !is_due_after_faults || matches!(kind, "done" | "read"),
                 "seed {seed}: operation {number} is {kind} after the faults ended"
             );
         }

@@ -71,7 +71,7 @@ impl Harness {
         self.client.step(self.now, input, &mut out);
         self.script.push_str(&format!("> {label}\n"));
         for output in out {
-            self.script.push_str(&format!("  {}\n", text(&output)));
+            self.script.push_str(&format!("  {}\n", script_line(&output)));
             if let ClientOutput::Send { endpoint, request } = output {
                 self.sent.push((endpoint, request));
             }
@@ -81,10 +81,10 @@ impl Harness {
         self
     }
 
-    fn submit(&mut self, operation: u64, access: Access, deadline: Span) -> &mut Self {
+    fn submit(&mut self, operation: u64, access: Access, timeout: Span) -> &mut Self {
         let label = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
-        let (operation, deadline) = (OperationId(operation), self.now + deadline);
+        let (operation, deadline) = (OperationId(operation), self.now + timeout);
         self.step(
             &label,
             ClientInput::Submit {
@@ -126,7 +126,7 @@ impl Harness {
     }
 
     /// Reports that a connection is up, and lets the member identify itself. The member's id equals the endpoint's
-    /// number. The script shows the usual greeting as one line.
+    /// number. If this greeting goes as usual, the script shows it as one line.
     fn up(&mut self, endpoint: usize) -> &mut Self {
         self.up_as(endpoint, endpoint as u8)
     }
@@ -183,7 +183,7 @@ impl Harness {
         })
     }
 
-    /// Answers a repeated request for the members' addresses. The responder's id equals the endpoint's number.
+    /// Answers the last request for the members' addresses. The responder's id equals the endpoint's number.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
         self.answer_members(endpoint, endpoint as u8, Some(OWN_CLUSTER), owned(members))
     }
@@ -227,6 +227,7 @@ impl Harness {
         })
     }
 
+    /// Answers the last session request with `Done`.
     fn done(&mut self, endpoint: usize) -> &mut Self {
         let tag = self.session_request_tag(endpoint);
         self.receive(endpoint, "done", ClientResponse::Done { tag })
@@ -250,6 +251,7 @@ impl Harness {
         self.receive(endpoint, &format!("refused: {refusal}"), response)
     }
 
+    /// Refuses the write with this sequence number in session 1/0.
     fn refuse_write(&mut self, endpoint: usize, sequence: u64, refusal: Refusal) -> &mut Self {
         self.refuse(endpoint, RequestKey::Write(id(1), Sequence(sequence)), refusal)
     }
@@ -335,12 +337,13 @@ fn owned(members: &[(u8, &str)]) -> Vec<(u8, String)> {
     members.iter().map(|(node, address)| (*node, address.to_string())).collect()
 }
 
+/// The id of the session that was registered first in the batch at `index`.
 fn id(index: u64) -> SessionId {
     SessionId { index: Index(index), position: 0 }
 }
 
-fn text(output: &ClientOutput) -> String {
-    let quoted = |bytes: &Bytes| String::from_utf8_lossy(bytes).to_string();
+fn script_line(output: &ClientOutput) -> String {
+    let as_text = |bytes: &Bytes| String::from_utf8_lossy(bytes).to_string();
     match output {
         ClientOutput::Connect { endpoint } => format!("connect {endpoint}"),
         ClientOutput::Disconnect { endpoint } => format!("disconnect {endpoint}"),
@@ -348,23 +351,23 @@ fn text(output: &ClientOutput) -> String {
             Body::Hello => format!("{endpoint} <- hello ({tag})"),
             Body::Register => format!("{endpoint} <- register ({tag})"),
             Body::Write { session, sequence, acked, payload, .. } => {
-                format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", quoted(payload))
+                format!("{endpoint} <- write {session} #{sequence} acked {acked}: {}", as_text(payload))
             }
             Body::Read { mode: ReadMode::Leader, payload } => {
-                format!("{endpoint} <- read ({tag}): {}", quoted(payload))
+                format!("{endpoint} <- read ({tag}): {}", as_text(payload))
             }
             Body::Read { mode: ReadMode::Participant, payload } => {
-                format!("{endpoint} <- participant read ({tag}): {}", quoted(payload))
+                format!("{endpoint} <- participant read ({tag}): {}", as_text(payload))
             }
             Body::Read { mode: ReadMode::Stale, payload } => {
-                format!("{endpoint} <- stale read ({tag}): {}", quoted(payload))
+                format!("{endpoint} <- stale read ({tag}): {}", as_text(payload))
             }
             Body::KeepAlive { session } => format!("{endpoint} <- keep alive {session} ({tag})"),
             Body::Close { session } => format!("{endpoint} <- close {session} ({tag})"),
             Body::Members => format!("{endpoint} <- members ({tag})"),
             Body::Suggest => format!("{endpoint} <- suggest ({tag})"),
             Body::Watch { from, credit, payload } => {
-                format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", quoted(payload))
+                format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", as_text(payload))
             }
             Body::WatchCredit { credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
             Body::Inquire { request } => format!("{endpoint} <- inquire {request}"),
@@ -373,12 +376,12 @@ fn text(output: &ClientOutput) -> String {
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {
-            Outcome::Done { revision, reply } => format!("{operation} done at {revision}: {}", quoted(reply)),
+            Outcome::Done { revision, reply } => format!("{operation} done at {revision}: {}", as_text(reply)),
             Outcome::NotDone { why } => format!("{operation} not done: {why}"),
             Outcome::Unknown { why } => format!("{operation} unknown: {why}"),
         },
         ClientOutput::Events { watch, next, payload } => {
-            format!("w{} events before {next}: {}", watch.0, quoted(payload))
+            format!("w{} events before {next}: {}", watch.0, as_text(payload))
         }
         ClientOutput::WatchEnded { watch, why } => format!("w{} ended: {why}", watch.0),
         ClientOutput::Note(note) => format!("({note:?})"),

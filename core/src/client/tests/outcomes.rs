@@ -63,7 +63,7 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 }
 
 #[test]
-fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() {
+fn h15_a_late_refusal_of_an_earlier_attempt_settles_nothing_while_another_is_open() {
     let mut harness = Harness::new(2);
     // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     harness.start_session();
@@ -122,7 +122,7 @@ fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
 }
 
 #[test]
-fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
+fn h15_a_write_refused_as_invalid_is_unknown_after_a_lost_attempt_and_otherwise_not_done() {
     let invalid = || Refusal::Invalid("no such verb".to_string());
     let mut harness = Harness::new(1);
     harness.start_session();

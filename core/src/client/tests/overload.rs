@@ -88,13 +88,13 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     let mut harness = Harness::with_options(3, ClientOptions::default());
     harness.start_session().written(0, 1, 1);
     (1..=64).for_each(|operation| _ = harness.submit(operation, Access::Write, Span::secs(60)));
-    let (mut answered, mut writes, mut keep_alives) = (2, 0, 0);
+    let (mut position, mut writes, mut keep_alives) = (2, 0, 0);
     while harness.now < Time::ZERO + Span::secs(40) {
-        answered += 1;
-        while harness.sent.len() <= answered {
+        position += 1;
+        while harness.sent.len() <= position {
             harness.tick();
         }
-        match harness.sent[answered].clone() {
+        match harness.sent[position].clone() {
             (EndpointId(0), ClientRequest { body: Body::Write { sequence, .. }, .. }) => {
                 writes += 1;
                 harness.refuse_write(0, sequence.0, BUSY);
@@ -106,7 +106,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             other => panic!("{other:?}"),
         }
     }
-    // The total consists of the first attempts, one full token bucket, and two tokens a second.
+    // The writes are the 64 first attempts, plus retries for one full bucket of 16 tokens and for two tokens a second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
     assert!(!harness.script.contains("GaveUpSession"));

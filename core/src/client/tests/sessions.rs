@@ -70,7 +70,7 @@ fn sixty_four_in_flight_complete_in_any_order() {
 #[test]
 fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
     let mut harness = Harness::new(2);
-    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer());
+    harness.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_registered());
     harness.registered(1, 2).registered(1, 3);
     harness.check(expect![[r#"
         > submit o1 Write
@@ -95,7 +95,7 @@ fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
     "#]]);
 }
 
-fn late_answer() -> ClientResponse {
+fn late_registered() -> ClientResponse {
     ClientResponse::Registered { tag: 2, session: id(1), ttl: TTL }
 }
 
@@ -119,7 +119,7 @@ fn pending_registration_is_kept_for_later_writes() {
 }
 
 #[test]
-fn writes_report_the_registration_refusal() {
+fn a_write_that_waited_for_a_session_reports_why_registration_was_refused() {
     let mut harness = Harness::new(1);
     harness.submit(1, Access::Write, Span::millis(20)).up(0);
     let registration = RequestKey::Tag(harness.session_request_tag(0));
@@ -185,11 +185,11 @@ fn an_idle_session_is_kept_alive() {
 }
 
 #[test]
-fn a_write_replaces_a_keep_alive() {
+fn no_keep_alive_is_sent_while_a_write_is_waiting() {
     let mut harness = Harness::new(1);
     harness.start_session().written(0, 1, 1);
-    // A keep-alive is due by now, but the write comes first. The same holds for a session whose registration is
-    // answered late.
+    // A keep-alive is due by now, but a write is waiting, which keeps the session alive too. The same holds for a new
+    // session whose registration is answered late.
     harness.now = Time::ZERO + Span::millis(9_900);
     harness
         .down(0)
@@ -205,7 +205,7 @@ fn a_write_replaces_a_keep_alive() {
 }
 
 #[test]
-fn session_without_keep_alive_is_not_reused() {
+fn a_session_that_could_not_be_kept_alive_is_not_reused() {
     let mut harness = Harness::new(1);
     harness.start_session().written(0, 1, 1).down(0).advance_time(Span::secs(29)).write(1).up(0);
     harness.check(expect![[r#"
@@ -302,9 +302,9 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           o0 unknown: it was sent, but no answer came in time
           closed
     "#]]);
-    let mut unanswered = Harness::new(1);
-    unanswered.start_session().written(0, 1, 1).close().advance_time(Span::secs(5));
-    unanswered.check(expect![[r#"
+    let mut close_unanswered = Harness::new(1);
+    close_unanswered.start_session().written(0, 1, 1).close().advance_time(Span::secs(5));
+    close_unanswered.check(expect![[r#"
         > e0 says written 1/0 #1
           o0 done at 1: OK
         > close
@@ -323,7 +323,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
 }
 
 #[test]
-fn a_full_client_and_an_oversized_request_are_refused_before_anything_is_sent() {
+fn operations_beyond_the_count_or_size_limit_are_refused_before_anything_is_sent() {
     let mut harness = Harness::with_options(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
     harness.write(1).read(2).read(3).advance_time(Span::secs(20)).write(10);
     harness.check(expect![[r#"
@@ -395,8 +395,8 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
     let mut previous_run = Harness::new(1);
     previous_run.start_session().check(expect![""]);
-    // The next run of the client has the same seed, tags and numbers, and remembers nothing. Answers to the previous
-    // run might still arrive, but they refer to the old session.
+    // The next run of the client has the same seed, tags and sequence numbers, and remembers nothing. Answers to the
+    // previous run might still arrive, but they refer to the old session.
     let mut harness = Harness::new(1);
     harness.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
     harness.check(expect![[r#"

@@ -48,15 +48,15 @@ fn promises_are_durable_when_their_ticket_is() {
     let options = options(64, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(7));
-    let first = harness.journal.ticket();
+    let first_ticket = harness.journal.ticket();
     harness.flush();
     harness.journal.promise(view(9));
-    let second = harness.journal.ticket();
+    let second_ticket = harness.journal.ticket();
     harness.flush();
-    assert!(harness.step() && !harness.journal.covers(first), "a promise needs both halves of the identity");
-    assert!(harness.step() && harness.journal.covers(first) && !harness.journal.covers(second));
+    assert!(harness.step() && !harness.journal.covers(first_ticket), "a promise needs both halves of the identity");
+    assert!(harness.step() && harness.journal.covers(first_ticket) && !harness.journal.covers(second_ticket));
     harness.settle();
-    assert!(harness.journal.covers(second));
+    assert!(harness.journal.covers(second_ticket));
     assert_eq!(harness.reopen(&options).recovered.identity.promised, view(9));
 }
 
@@ -127,7 +127,7 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
     assert_eq!(Harness::open(harness.disk, &options).recovered.entries, []);
 }
 
-/// If these numbers change, the format has changed: increase `FORMAT_VERSION`.
+/// If the hashes of the files change, the format has changed: increase `FORMAT_VERSION`.
 #[test]
 fn the_format_is_that_of_version_8() {
     let options = options(8, 4096);

@@ -30,7 +30,8 @@ impl Run {
         Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1) }
     }
 
-    /// Performs the next small step. Returns false if there is none.
+    /// Does one thing: completes a disk operation, flushes, continues the snapshot, or performs the next of `actions`.
+    /// Returns false if nothing is left to do.
     fn step(&mut self, actions: &mut impl Iterator<Item = Action>) -> bool {
         let mut out = Vec::new();
         if let Some(Output::Disk { op, action }) = self.pending.pop_front() {
@@ -60,10 +61,10 @@ impl Run {
     }
 }
 
-/// The records of a segment, found by following each record's length to the next header.
-fn record_headers(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
+/// The record headers of a segment, found by following each record's length to the next header.
+fn record_headers(disk: &Disk, file: FileId, segment_records: u32) -> Vec<Header> {
     let content = &disk.files[&file];
-    let mut at = data_offset(records);
+    let mut at = data_offset(segment_records);
     let mut chain = Vec::new();
     while let Some(header) = content.get(at as usize..).and_then(|bytes| Header::decode(RECORD_MAGIC, bytes))
         && FileId::Segment(header.segment) == file
@@ -85,7 +86,8 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
 }
 
 /// Crashes at every point of `actions`, reopens, and cuts the power as soon as the new incarnation may send messages.
-/// Then each record in turn is corrupted, with its slot intact or blank.
+/// Then each record in turn is corrupted, first with its slot intact, then with its slot blank. Returns how often the
+/// first case changed the recovered state, and how often the second was reported as a loss.
 fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
     let written = batches_appended_by(actions);
     let (mut identified, mut lost) = (0, 0);
@@ -93,15 +95,15 @@ fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularit
     let mut remaining_actions = actions.iter().cloned();
     loop {
         for crash in incarnation.disk.crashes(&incarnation.pending, granularity) {
-            let mut next = Run::open(crash, options);
-            while !next.journal.ready() {
-                next.step(&mut core::iter::empty());
+            let mut reopened = Run::open(crash, options);
+            while !reopened.journal.ready() {
+                reopened.step(&mut core::iter::empty());
             }
-            let disk = next.disk.durable;
-            let clean = Recovered { identity: next.recovered.identity.clone(), ..next.recovered.clone() };
+            let disk = reopened.disk.durable;
+            let clean = Recovered { identity: reopened.recovered.identity.clone(), ..reopened.recovered.clone() };
             for file in disk.files.keys().copied().filter(|file| *file != FileId::Identity) {
-                let records = options.segment_records;
-                for header in record_headers(&disk, file, records) {
+                let segment_records = options.segment_records;
+                for header in record_headers(&disk, file, segment_records) {
                     let mut corrupted = disk.clone();
                     corrupted.write(file, header.offset + 70, b"rot");
                     let (_, mut found) = open(&mut corrupted, options).unwrap();

@@ -28,8 +28,8 @@ struct Atom {
 pub(super) struct Granularity {
     /// Number of atoms into which a record, slot or block is torn.
     pub(super) atoms_per_record: usize,
-    /// How many atoms at the start of an operation are lost or kept independently. The remaining atoms share the fate
-    /// of the last independent one.
+    /// How many atoms at the start of an operation are lost or kept independently. The remaining atoms are lost or kept
+    /// together with the last independent one.
     pub(super) independent_atoms: usize,
 }
 
@@ -63,13 +63,14 @@ impl CachedDisk {
             self.durable.write(file, offset, &bytes);
         }
         self.durable.perform(action);
-        // Rewritten ranges become readable again.
+        // Where this action has overwritten or removed the data of a failed sync, that data is no longer visible.
         self.failed_sync_atoms.retain(|atom| !atom.is_covered_by(action));
     }
 
     /// All disk states that a crash may leave while `pending` operations are in progress.
     pub(super) fn crashes(&self, pending: &VecDeque<Output>, granularity: Granularity) -> Vec<CachedDisk> {
         let mut states = Vec::new();
+        // How far a creation, reuse or removal of a file has got: 0 is not begun, 1 is halfway, 2 is complete.
         for progress in 0..3 {
             let mut base = self.clone();
             let mut atoms = Vec::new();
@@ -115,8 +116,8 @@ impl CachedDisk {
         states
     }
 
-    /// Simulates an interrupted file creation: the file is absent, has part of its header, or is complete but its
-    /// completion was not reported.
+    /// Simulates an interrupted file creation. Depending on `progress`, the file is absent, has part of its header, or
+    /// is complete without the journal having been told.
     fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, progress: usize) {
         let (size, head) = match progress {
             0 => return,
@@ -128,7 +129,8 @@ impl CachedDisk {
         self.durable.perform(&DiskAction::Create { file, size, head });
     }
 
-    /// Simulates an interrupted reuse: the file has its old name, or has the new name and part of its header.
+    /// Simulates an interrupted reuse. Depending on `progress`, the file has its old name, or the new name and part of
+    /// the new header, or the new name and all of the new header.
     fn reuse_partly(&mut self, file: FileId, old: FileId, head: &Bytes, progress: usize) {
         let head = match progress {
             0 => return,
@@ -196,6 +198,7 @@ fn kept_atoms(atoms: &[Atom], kept: &[bool]) -> Vec<Atom> {
 pub(super) enum Action {
     Append(Vec<Record>),
     Promise(View),
+    /// Waits until the journal's deadline, and wakes the journal.
     Idle,
     /// Takes a snapshot at this index, in three blocks.
     Snapshot(Index),
@@ -222,15 +225,19 @@ struct History {
     records: Vec<Record>,
     /// Number of acknowledged records.
     acknowledged: usize,
+    /// The highest promise that the journal has reported as durable.
     promised: View,
+    /// The highest promise that was given to the journal, durable or not.
     requested_promise: View,
+    /// The number of the last incarnation that became ready.
     incarnation: u64,
     /// The index of the last snapshot that was started.
     started_snapshot: Index,
     sealed_snapshot: Index,
 }
 
-/// The recovered state that an undamaged journal with exactly these records must have.
+/// The recovered state that an undamaged journal with exactly these records must have: for each index its view, its
+/// batch and whether it is committed; and the commit index.
 fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     let mut entries: BTreeMap<Index, (View, Batch, bool)> = BTreeMap::new();
     let mut last_committed = Index(0);
@@ -303,23 +310,25 @@ struct Explorer {
     options: JournalOptions,
     /// The actions of each incarnation that crashes. One more incarnation follows, which only recovers.
     incarnations: Vec<(Vec<Action>, Granularity)>,
+    /// Number of times that a journal was opened.
     open_count: usize,
     /// Number of segment files that were reused.
     reuse_count: usize,
 }
 
 impl Explorer {
+    /// Like [`Explorer::explore_all`], but returns only the number of times that a journal was opened.
     fn explore(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> usize {
         Self::explore_all(options, incarnations).open_count
     }
 
     fn explore_all(options: &JournalOptions, incarnations: Vec<(Vec<Action>, Granularity)>) -> Explorer {
         let mut explorer = Explorer { options: options.clone(), incarnations, open_count: 0, reuse_count: 0 };
-        explorer.incarnation(0, CachedDisk::formatted(), History::new());
+        explorer.run_incarnation(0, CachedDisk::formatted(), History::new());
         explorer
     }
 
-    fn incarnation(&mut self, number: usize, mut disk: CachedDisk, mut history: History) {
+    fn run_incarnation(&mut self, number: usize, mut disk: CachedDisk, mut history: History) {
         self.open_count += 1;
         let (mut journal, recovered) =
             open(&mut disk.visible_files(), &self.options).unwrap_or_else(|error| panic!("{error}"));
@@ -327,11 +336,12 @@ impl Explorer {
         let Some((actions, granularity)) = self.incarnations.get(number).cloned() else { return };
         let mut actions = actions.into_iter();
         let mut pending = VecDeque::new();
+        // Each ticket comes with what it vouches for: the number of records in the history, and the promise.
         let mut tickets: VecDeque<(Ticket, usize, View)> = VecDeque::new();
         let mut now = Time(1);
         loop {
             for crash in disk.crashes(&pending, granularity) {
-                self.incarnation(number + 1, crash, history.clone());
+                self.run_incarnation(number + 1, crash, history.clone());
             }
             let mut out = Vec::new();
             if let Some(Output::Disk { op, action }) = pending.pop_front() {
@@ -377,8 +387,8 @@ impl Explorer {
             }
             history.sealed_snapshot = journal.take_sealed().map_or(history.sealed_snapshot, |seal| seal.index);
             while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
-                let (_, records, promised) = tickets.pop_front().expect("the queue is not empty");
-                history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..records]));
+                let (_, length, promised) = tickets.pop_front().expect("the queue is not empty");
+                history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..length]));
                 history.promised = history.promised.max(promised);
             }
         }
@@ -392,11 +402,12 @@ fn recovered_length(recovered: &Recovered, history: &History) -> usize {
     length.expect("`History::check_after_reopen` has checked this")
 }
 
-/// Number of records that get acknowledged: all except trailing commit index records.
+/// How many of `records` are acknowledged once their ticket is durable: all except trailing commit index records.
 fn acknowledged_count(records: &[Record]) -> usize {
     records.iter().rposition(|record| !matches!(record, Record::CommitIndex { .. })).map_or(0, |last| last + 1)
 }
 
+/// A short workload in two views. `first` is the round of the first view.
 pub(super) fn basic_workload(first: u64) -> Vec<Action> {
     vec![
         Action::Append(vec![accepted(first, 1), accepted(first, 2)]),
@@ -431,7 +442,8 @@ fn recovery_survives_repeated_crashes() {
     assert!(open_count > 5000, "{open_count}");
 }
 
-/// A workload for segments of four records: every other round needs a new segment.
+/// A workload for segments of four records: every second group commit needs a new segment. `first` is the round of the
+/// first view.
 pub(super) fn rollover_workload(first: u64) -> Vec<Action> {
     vec![
         Action::Append(vec![accepted(first, 1), accepted(first, 2), accepted(first, 3)]),

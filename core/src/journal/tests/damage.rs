@@ -1,6 +1,6 @@
-//! Damage to a closed log, from single bits to whole files. The journal must open and never return a record that was
-//! not written. For every lost record, recovery must report an unknown record or a loss. A second opening must recover
-//! the same state.
+//! Damage to a log while its node is down, from single bits to whole files. The journal must open and never return a
+//! record that was not written. For every lost record, recovery must report an unknown record or a loss. A second
+//! opening must recover the same state.
 
 use super::*;
 
@@ -48,8 +48,9 @@ impl Disk {
     }
 }
 
-/// A directory with all kinds of content: several segments and incarnations, records of every kind, everything sealed.
-fn populated_disk(options: &JournalOptions) -> Harness {
+/// A harness whose directory has all kinds of content: several segments and incarnations, acceptances, committed
+/// batches and commit index records, everything sealed.
+fn populated_harness(options: &JournalOptions) -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), options);
     harness.journal.promise(view(5));
     harness.append_in_rounds((1..8).map(|index| accepted(1, index)));
@@ -68,7 +69,7 @@ fn populated_disk(options: &JournalOptions) -> Harness {
 }
 
 /// Checks that the state recovered from a damaged disk is correct, and that nothing is missing unless recovery reports
-/// it.
+/// the damage. `clean` is the state recovered from the same disk without the damage.
 pub(super) fn check_recovered(
     clean: &Recovered,
     written: &[(Index, Batch)],
@@ -117,7 +118,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let options = options(8, 4 << 10);
-        let Harness { disk, written, .. } = populated_disk(&options);
+        let Harness { disk, written, .. } = populated_harness(&options);
         let clean = Harness::open(disk.clone(), &options).recovered;
         assert!(clean.entries.iter().all(|entry| entry.accepted.is_some() && entry.unknown.is_none()));
         Self { options, disk, clean, written }
@@ -142,8 +143,8 @@ impl Fixture {
 fn any_flipped_bit_is_noticed_or_without_effect() {
     let fixture = Fixture::new();
     let mut noticed = 0;
-    for (position, (file, offset)) in fixture.disk.significant_bytes().into_iter().enumerate() {
-        let damage = Damage::Flip { file, offset, bits: 1 << (position % 8) };
+    for (case, (file, offset)) in fixture.disk.significant_bytes().into_iter().enumerate() {
+        let damage = Damage::Flip { file, offset, bits: 1 << (case % 8) };
         noticed += usize::from(fixture.check(&[damage]));
     }
     assert!(noticed > 500, "{noticed}");
@@ -152,12 +153,12 @@ fn any_flipped_bit_is_noticed_or_without_effect() {
 #[test]
 fn two_flipped_bits_are_noticed_too() {
     let fixture = Fixture::new();
-    let bytes = fixture.disk.significant_bytes();
+    let positions = fixture.disk.significant_bytes();
     let mut noticed = 0;
     for pair in 0..3000_usize {
-        let damages = [pair * 7919, pair * 104_729 + 5].map(|position| {
-            let (file, offset) = bytes[position % bytes.len()];
-            Damage::Flip { file, offset, bits: 1 << (position % 8) }
+        let damages = [pair * 7919, pair * 104_729 + 5].map(|draw| {
+            let (file, offset) = positions[draw % positions.len()];
+            Damage::Flip { file, offset, bits: 1 << (draw % 8) }
         });
         noticed += usize::from(fixture.check(&damages));
     }
@@ -165,7 +166,7 @@ fn two_flipped_bits_are_noticed_too() {
 }
 
 #[test]
-fn damaged_blocks_of_any_size_are_detected() {
+fn damaged_ranges_of_any_size_are_detected() {
     let fixture = Fixture::new();
     let mut noticed = 0;
     for (file, content) in &fixture.disk.files {
@@ -177,7 +178,7 @@ fn damaged_blocks_of_any_size_are_detected() {
                     damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
                 }
                 if length <= 4096 {
-                    // Zero at most one block: if a record and its slot are both zeroed, it looks unwritten.
+                    // Zero at most one block: a record that is zeroed together with its slot looks unwritten.
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {

@@ -42,8 +42,8 @@ fn pending_file(harness: &Harness) -> Option<FileId> {
     })
 }
 
-/// A journal that is about to create its second segment.
-fn half_full() -> Harness {
+/// A journal whose first segment is half full, so that the creation of the second segment is pending.
+fn with_half_full_segment() -> Harness {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
     harness.append(accepted(1, 1));
     harness.settle();
@@ -61,10 +61,10 @@ fn half_full() -> Harness {
 
 #[test]
 fn records_wait_for_a_segment_until_disk_has_space() {
-    let mut harness = half_full();
+    let mut harness = with_half_full_segment();
     let full = Note::DiskFull { file: FileId::Segment(2) };
     assert_eq!(harness.fail(DiskError::Full), Ok(vec![Output::Note(full)]));
-    let blocked_at = harness.now;
+    let full_since = harness.now;
     // The current segment still accepts records.
     let ticket = harness.journal.ticket();
     harness.settle();
@@ -74,15 +74,15 @@ fn records_wait_for_a_segment_until_disk_has_space() {
     }
     let ticket = harness.journal.ticket();
     harness.settle();
-    assert!(!harness.journal.covers(ticket) && harness.journal.waiting_since() == Some(blocked_at));
+    assert!(!harness.journal.covers(ticket) && harness.journal.waiting_since() == Some(full_since));
     for _ in 0..3 {
         let before = harness.now;
         harness.wake();
         assert!(harness.now >= before + DISK_FULL_RETRY_INTERVAL);
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
-        assert_eq!(harness.journal.waiting_since(), Some(blocked_at), "another attempt is not progress");
+        assert_eq!(harness.journal.waiting_since(), Some(full_since), "another attempt is not progress");
         harness.fail(DiskError::Full).unwrap();
-        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(blocked_at)));
+        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
     }
     harness.wake();
     harness.settle();
@@ -93,12 +93,12 @@ fn records_wait_for_a_segment_until_disk_has_space() {
 
 #[test]
 fn snapshot_is_abandoned_on_full_disk_and_retried() {
-    for blocks in 0..2 {
+    for written_blocks in 0..2 {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
         harness.append_in_rounds([accepted(1, 1)]);
         harness.run_until_idle();
         harness.draft_snapshot(1);
-        for _ in 0..blocks {
+        for _ in 0..written_blocks {
             harness.step();
             let mut out = Vec::new();
             harness.journal.write_block(b"state", &mut out);
@@ -124,14 +124,14 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(4, 64 << 10));
     harness.append_in_rounds((1..=10).map(|index| accepted(1, index)));
     harness.snapshot(8);
-    let segments =
+    let segment_count =
         |harness: &Harness| harness.disk.files.keys().filter(|file| matches!(file, FileId::Segment(_))).count();
-    assert_eq!(segments(&harness), 4, "the current segment, the next one, and two spares");
+    assert_eq!(segment_count(&harness), 4, "the current segment, the next one, and two spares");
     harness.draft_snapshot(9);
     let out = harness.fail(DiskError::Full).unwrap();
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
     harness.settle();
-    assert_eq!(segments(&harness), 3);
+    assert_eq!(segment_count(&harness), 3);
     harness.run_until_idle();
     harness.append_in_rounds((11..=14).map(|index| accepted(1, index)));
     assert!(harness.disk.files.contains_key(&FileId::Segment(5)));
@@ -165,7 +165,7 @@ fn removal_on_full_disk_is_retried() {
 
 #[test]
 fn a_removal_that_failed_succeeds_once_there_is_space() {
-    let mut harness = half_full();
+    let mut harness = with_half_full_segment();
     let creation = harness.pending.pop_back();
     harness.draft_and_abandon();
     harness.step();
@@ -178,7 +178,7 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
 
 #[test]
 fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
-    let mut harness = half_full();
+    let mut harness = with_half_full_segment();
     harness.fail(DiskError::Full).unwrap();
     assert!(!harness.journal.is_backlogged());
     for index in 20..90 {
@@ -199,12 +199,12 @@ fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_i
     harness.append(accepted(1, 2));
     let ticket = harness.journal.ticket();
     harness.flush();
-    let blocked_at = harness.now;
+    let full_since = harness.now;
     for _ in 0..3 {
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
         harness.fail(DiskError::Full).unwrap();
         assert!(!harness.journal.ready() && !harness.journal.covers(ticket) && !harness.journal.wants_flush());
-        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(blocked_at)));
+        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
         harness.wake();
     }
     harness.settle();
@@ -218,8 +218,8 @@ fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_i
 fn every_other_disk_error_stops_the_member() {
     // Any error other than a full disk stops the node, and so does a full disk during a group commit.
     let fault = |error| Err(Fault::Disk { file: FileId::Segment(2), error });
-    assert_eq!(half_full().fail(DiskError::Io), fault(DiskError::Io));
-    assert_eq!(half_full().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));
+    assert_eq!(with_half_full_segment().fail(DiskError::Io), fault(DiskError::Io));
+    assert_eq!(with_half_full_segment().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.append(accepted(1, 1));
     harness.flush();

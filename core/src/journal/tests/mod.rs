@@ -103,9 +103,9 @@ fn configuration() -> Configuration {
 
 /// Options for segments that hold `records` records, in a data area of `bytes` bytes.
 fn options(records: u32, bytes: u64) -> JournalOptions {
-    let data = super::segment::data_offset(records);
+    let data_offset = super::segment::data_offset(records);
     JournalOptions {
-        segment_bytes: data + bytes,
+        segment_bytes: data_offset + bytes,
         segment_records: records,
         seal: Seal::Lazy,
         seal_idle: Span::millis(5),
@@ -170,7 +170,7 @@ impl Harness {
         true
     }
 
-    /// Flushes and performs operations until all remaining work is deferred to the idle timeout.
+    /// Flushes and performs operations until nothing is left but work that waits for the journal's deadline.
     fn settle(&mut self) {
         loop {
             while self.step() {}
@@ -209,7 +209,7 @@ impl Harness {
         }
     }
 
-    /// Starts a snapshot. Its first operation is then the newest pending one.
+    /// Starts a snapshot. The operation that creates its file is then the last in `pending`.
     fn draft_snapshot(&mut self, index: u64) {
         let mut out = Vec::new();
         self.journal.draft_snapshot(Index(index), index, 64, &mut out);
@@ -246,8 +246,8 @@ fn batch(tag: u64, length: usize) -> Batch {
     builder.finish(Stamp::without_leader(Time(tag)))
 }
 
-fn accepted(round: u64, index: u64) -> Record {
-    Record::Accepted { view: view(round), index: Index(index), batch: batch(round * 1000 + index, 8) }
+fn accepted(view_round: u64, index: u64) -> Record {
+    Record::Accepted { view: view(view_round), index: Index(index), batch: batch(view_round * 1000 + index, 8) }
 }
 
 fn commit_index(index: u64) -> Record {

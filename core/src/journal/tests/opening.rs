@@ -41,15 +41,16 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
     for writes_done in 0..=2 {
         let mut base = before.clone();
         writes[..writes_done].iter().for_each(|action| base.perform(action));
-        // Each slot being written is old, new, or torn at one of these bytes.
         let under_way: &[(u64, Bytes)] = writes.get(writes_done).map_or(&[], slots_of);
+        // How many bytes of each slot under way have reached the disk. So the slot is old, torn, or new.
         let tears = [0, 5, 14, 40, 70, BLOCK_BYTES];
-        for state in 0..tears.len().pow(under_way.len() as u32) {
+        for combination in 0..tears.len().pow(under_way.len() as u32) {
             let mut torn = base.clone();
             for (position, (offset, bytes)) in under_way.iter().enumerate() {
-                let tear = tears[state / tears.len().pow(position as u32) % tears.len()];
+                let tear = tears[combination / tears.len().pow(position as u32) % tears.len()];
                 torn.write(FileId::Identity, *offset, &bytes[..tear]);
             }
+            // The value `SLOTS` stands for no corrupt slot.
             for corrupt_slot in 0..=SLOTS {
                 let mut disk = torn.clone();
                 if corrupt_slot < SLOTS {
@@ -144,16 +145,16 @@ fn bootstrap_survives_restart() {
 }
 
 #[test]
-fn differing_slot_is_damage_unless_update_was_interrupted() {
+fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
-    let damage = |slots: &[usize]| {
+    let reported_after_damaging = |slots: &[usize]| {
         let mut image = image.clone();
         slots.iter().for_each(|slot| image[slot * BLOCK_BYTES + 100] ^= 1 + *slot as u8);
         damaged_slots(&image)
     };
-    assert!(damage(&[]).is_empty());
-    assert_eq!((damage(&[0]), damage(&[4, 5])), (vec![], vec![]));
-    assert_eq!(damage(&[1, 5]), [1, 5]);
+    assert!(reported_after_damaging(&[]).is_empty());
+    assert_eq!((reported_after_damaging(&[0]), reported_after_damaging(&[4, 5])), (vec![], vec![]));
+    assert_eq!(reported_after_damaging(&[1, 5]), [1, 5]);
 }
 
 #[test]
@@ -221,7 +222,7 @@ fn wrapped(error: &JournalError) -> String {
     text
 }
 
-/// Changes the format version of a block, and updates its checksum.
+/// Changes the format version of a block, and updates the block's checksum.
 fn set_other_version(block: &mut [u8]) {
     block[8..12].copy_from_slice(&9_u32.to_le_bytes());
     let end = 16 + u32::from_le_bytes(block[12..16].try_into().unwrap()) as usize;

@@ -21,24 +21,25 @@ fn intact(record: Record) -> StoredRecord {
     StoredRecord::Record(record)
 }
 
-fn unknown(round: u64, index: u64, committed: bool) -> StoredRecord {
-    unknown_of(round, index, batch(round * 1000 + index, 8), committed)
+/// What remains of `accepted(view_round, index)` when its payload is lost.
+fn unknown(view_round: u64, index: u64, committed: bool) -> StoredRecord {
+    unknown_of(view_round, index, batch(view_round * 1000 + index, 8), committed)
 }
 
-fn unknown_of(round: u64, index: u64, batch: Batch, committed: bool) -> StoredRecord {
-    let unknown = Unknown { view: view(round), digest: batch.digest(), committed };
+fn unknown_of(view_round: u64, index: u64, batch: Batch, committed: bool) -> StoredRecord {
+    let unknown = Unknown { view: view(view_round), digest: batch.digest(), committed };
     StoredRecord::Unknown { index: Index(index), unknown }
 }
 
-fn accepted_with(round: u64, index: u64, batch: Batch) -> Record {
-    Record::Accepted { view: view(round), index: Index(index), batch }
+fn accepted_with(view_round: u64, index: u64, batch: Batch) -> Record {
+    Record::Accepted { view: view(view_round), index: Index(index), batch }
 }
 
 fn committed(index: u64, batch: Batch) -> Record {
     Record::Committed { index: Index(index), batch }
 }
 
-/// Identifies a batch by the number that [`accepted`] gave it.
+/// The tag with which the batch was built. For [`accepted`], that is 1000 times the view's round, plus the index.
 fn batch_tag(batch: &Batch) -> u64 {
     batch.stamp().map_or(0, |stamp| stamp.time.0)
 }
@@ -63,7 +64,7 @@ fn describe(recovered: &Recovered) -> String {
     text
 }
 
-/// Replays these records, all of one incarnation.
+/// Replays these records, all of one incarnation, and compares the recovered state with `expected`.
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let mut fold = Fold::default();
     fold.begin_incarnation((1, 0));
@@ -207,11 +208,11 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
     );
 }
 
-/// Damages the header and the slot of one record of a sealed log, so that it cannot be identified.
-fn destroy_record(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
+/// Damages the header and the slot of one record of a sealed log, so that the record cannot be identified.
+fn destroy_record(disk: &mut Disk, segment: u64, segment_records: u32, ordinal: u32) {
     let file = FileId::Segment(segment);
     let record_bytes = footprint(batch(1001, 8).bytes().len() as u64);
-    disk.write(file, data_offset(records) + u64::from(ordinal) * record_bytes + 70, b"rot");
+    disk.write(file, data_offset(segment_records) + u64::from(ordinal) * record_bytes + 70, b"rot");
     disk.write(file, slot_offset(ordinal) + 70, b"rot");
 }
 
@@ -305,7 +306,7 @@ fn corruption_after_repair_is_a_new_loss() {
 }
 
 #[test]
-fn a_whole_record_does_not_cover_its_own_incarnation() {
+fn the_end_of_a_repair_does_not_cover_losses_among_records_of_the_same_incarnation() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
@@ -361,7 +362,7 @@ fn a_missing_segment_is_a_loss_at_every_opening() {
     }
 }
 
-/// The payload is corrupted right after the acknowledgement, and then the power fails.
+/// The record is overwritten with zeros right after the acknowledgement, and then the power fails.
 #[test]
 fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4096) };

@@ -105,7 +105,7 @@ fn recovery_table_covers_all_combinations() {
 
 /// A round of three records, of which the middle one did not reach the disk.
 #[test]
-fn a_torn_group_commit_loses_the_records_after_the_gap() {
+fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1)]);

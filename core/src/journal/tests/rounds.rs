@@ -3,6 +3,7 @@
 use super::*;
 use crate::journal::{DurabilityTracker, Fact, extents, facts};
 
+/// For each pending operation, its file and the number of pieces that it writes. The creation of a file counts as 0.
 fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
     let summarize = |output: &Output| match output {
         Output::Disk { action: DiskAction::Write { file, writes }, .. } => (*file, writes.len()),
@@ -33,17 +34,17 @@ fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
 fn waiting_slots_are_written_with_a_group_commit() {
     let options = options(512, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    let mut slots = Vec::new();
+    let mut slot_counts = Vec::new();
     for index in 1..=9 {
         harness.now = harness.now + Span(options.seal_delay_under_load().0 / 4);
         harness.append(accepted(1, index));
         harness.flush();
         let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("expected a round") };
         let DiskAction::Write { file, writes } = action else { panic!("{action:?}") };
-        slots.push(facts(*file, writes).iter().filter(|fact| matches!(fact, Fact::Slot { .. })).count());
+        slot_counts.push(facts(*file, writes).iter().filter(|fact| matches!(fact, Fact::Slot { .. })).count());
         harness.settle();
     }
-    assert_eq!(slots, [0, 0, 0, 0, 4, 0, 0, 0, 4], "slots lag their first record by one seal interval");
+    assert_eq!(slot_counts, [0, 0, 0, 0, 4, 0, 0, 0, 4], "slots lag their first record by one seal interval");
     for index in 10..=150 {
         harness.append(accepted(1, index));
     }
@@ -85,14 +86,14 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
 }
 
 #[test]
-fn next_segment_is_preallocated_at_half_full() {
+fn the_next_segment_is_created_when_the_current_one_is_half_full() {
     let options = options(8, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..4).map(|index| accepted(1, index)));
     assert!(!harness.disk.files.contains_key(&FileId::Segment(2)));
     harness.append_in_rounds([accepted(1, 4)]);
     assert!(harness.disk.files.contains_key(&FileId::Segment(2)));
-    // A segment that is half full by bytes also triggers the creation. No record waits for the new segment.
+    // The next segment is also created when half of the bytes are used. No record waits for that creation.
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();
@@ -104,6 +105,7 @@ fn next_segment_is_preallocated_at_half_full() {
 /// Snapshots seldom align with segment boundaries, so no file is freed for a while, and then two are freed at once.
 #[test]
 fn a_compacted_log_reuses_its_old_segments() {
+    // The number of indexes between two snapshots.
     for interval in 2..=8 {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(8, 64 << 10));
         for index in 1..=300 {
@@ -123,7 +125,7 @@ fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
     harness.run_until_idle();
-    // This record is larger than the segment created in advance, so another one is created.
+    // This record is larger than the segment created in advance, so that segment is created again, with more room.
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
     harness.now = Time(1_000_000_000);
     harness.flush();

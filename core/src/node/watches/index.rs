@@ -1,9 +1,9 @@
 //! An index of key intervals: finds the watches that a change affects.
 //!
-//! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each slice is the
-//! root of that slice's subtree. Each root stores which interval in its subtree ends last, so a search skips all
-//! subtrees that end before the key. New intervals wait in a short unsorted list, because each rebuild takes time
-//! proportional to the size of the whole index.
+//! It is an implicit interval tree. The intervals are sorted by their first key, and each subtree is a slice of them,
+//! with the middle interval as its root. Each root stores which interval in its subtree ends last, so a search skips
+//! the subtrees whose intervals all end before the key. New intervals wait in a short unsorted list, because each
+//! rebuild takes time proportional to the size of the whole index.
 
 use crate::service::KeyRange;
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -12,9 +12,9 @@ use alloc::{collections::BTreeSet, vec::Vec};
 #[derive(Clone, Debug)]
 struct Interval<W> {
     keys: KeyRange,
-    /// The set may be empty until the next rebuild.
+    /// May be empty: an interval that has lost all its watchers stays until the next rebuild.
     watchers: BTreeSet<W>,
-    /// The position of the interval that ends last, within the subtree rooted at this interval.
+    /// Of the intervals in the subtree rooted at this one, the one that ends last, as a position in `sorted`.
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
@@ -25,9 +25,9 @@ impl<W: Copy> Interval<W> {
         self.keys.end.as_deref().is_none_or(|end| key < end)
     }
 
-    fn visit_if_new_match(&mut self, search: u64, key: &[u8], visit: &mut impl FnMut(W)) {
-        if self.last_found_by < search && *self.keys.first <= *key && self.ends_after(key) {
-            self.last_found_by = search;
+    fn visit_if_new_match(&mut self, search_number: u64, key: &[u8], visit: &mut impl FnMut(W)) {
+        if self.last_found_by < search_number && *self.keys.first <= *key && self.ends_after(key) {
+            self.last_found_by = search_number;
             self.watchers.iter().for_each(|watcher| visit(*watcher));
         }
     }
@@ -102,7 +102,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.compute_last_ending(0, self.sorted.len());
     }
 
-    /// Sets `last_ending` for the subtree `begin..end`, and for every subtree within it.
+    /// Sets `last_ending` for the subtree `sorted[begin..end]`, and for every subtree within it.
     fn compute_last_ending(&mut self, begin: usize, end: usize) -> Option<usize> {
         if begin == end {
             return None;
@@ -122,7 +122,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
 }
 
 /// A search that reports each interval only once. Many keys may change at one revision, and many watchers may share an
-/// interval, so one result for each pair of key and watcher could exhaust memory.
+/// interval, so reporting every pair of key and watcher could exhaust memory.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
 }
@@ -131,8 +131,8 @@ impl<W: Ord + Copy> Search<'_, W> {
     /// Calls `visit` for each watcher whose interval contains `key`. Skips intervals that this search has found before.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
-        let search = self.index.search_count;
-        self.index.recent.iter_mut().for_each(|interval| interval.visit_if_new_match(search, key, visit));
+        let search_number = self.index.search_count;
+        self.index.recent.iter_mut().for_each(|interval| interval.visit_if_new_match(search_number, key, visit));
     }
 
     fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) {
@@ -144,10 +144,10 @@ impl<W: Ord + Copy> Search<'_, W> {
             return;
         }
         self.find_in(begin, middle, key, visit);
-        let search = self.index.search_count;
+        let search_number = self.index.search_count;
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
-            root.visit_if_new_match(search, key, visit);
+            root.visit_if_new_match(search_number, key, visit);
             self.find_in(middle + 1, end, key, visit);
         }
     }
@@ -166,7 +166,7 @@ mod tests {
     fn search_finds_exactly_the_matching_intervals() {
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let mut draw = |limit: u64| (rng.next_u64() % limit) as u8;
-        let (mut index, mut list) = (KeyIndex::default(), Vec::new());
+        let (mut index, mut model) = (KeyIndex::default(), Vec::new());
         for step in 0..5000u32 {
             let (first, length) = (draw(60), draw(20));
             let end = match length {
@@ -177,9 +177,9 @@ mod tests {
             if draw(100) < if step < 2500 { 60 } else { 30 } {
                 let keys = KeyRange { first: vec![first], end };
                 index.insert(keys.clone(), step);
-                list.push((keys, step));
-            } else if !list.is_empty() {
-                let (keys, watcher) = list.swap_remove(usize::from(draw(250)) % list.len());
+                model.push((keys, step));
+            } else if !model.is_empty() {
+                let (keys, watcher) = model.swap_remove(usize::from(draw(250)) % model.len());
                 index.remove(&keys, watcher);
             }
             let key = [draw(82)];
@@ -191,11 +191,11 @@ mod tests {
             let contains_key =
                 |keys: &KeyRange| keys.first[..] <= key[..] && keys.end.as_ref().is_none_or(|end| key[..] < end[..]);
             let mut expected: Vec<u32> =
-                list.iter().filter(|(keys, _)| contains_key(keys)).map(|(_, watcher)| *watcher).collect();
+                model.iter().filter(|(keys, _)| contains_key(keys)).map(|(_, watcher)| *watcher).collect();
             expected.sort_unstable();
             assert_eq!(found, expected, "step {step}");
         }
-        list.iter().for_each(|(keys, watcher)| index.remove(keys, *watcher));
+        model.iter().for_each(|(keys, watcher)| index.remove(keys, *watcher));
         assert_eq!((index.sorted.len(), index.recent.len(), index.empty_intervals), (0, 0, 0));
     }
 }

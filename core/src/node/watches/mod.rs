@@ -1,7 +1,7 @@
 //! The watches of this node's clients: which events they get, and when.
 //!
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
-//! a restored snapshot. It is in one of two states:
+//! the restoring of a snapshot. Each watch is in one of two states:
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
@@ -38,9 +38,9 @@ use index::KeyIndex;
 
 /// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
 const BYTES_MAX: usize = 256 << 20;
-/// Bytes of memory that a watch uses in addition to its request.
+/// Bytes of memory that a watch uses in addition to its request and its keys.
 const WATCH_OVERHEAD_BYTES: usize = 400;
-/// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
+/// Maximum bytes of events in one response. The response's last revision may take the total above this.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
@@ -60,7 +60,7 @@ type WatchId = (ConnectionId, u64);
 /// All watches of a node. Invariants:
 /// - `queue` contains the watches with `is_queued`. Each of them has something to send, unless its client is slow.
 /// - `bytes` is the sum of the watches' memory use.
-/// - Every change up to `seen` was looked up in `index`.
+/// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
@@ -72,11 +72,11 @@ pub(super) struct Watches {
     bytes: usize,
     /// When the node stopped following the log.
     not_following_since: Option<Time>,
-    /// The applied index at the last call of [`Watches::has_applied_more`].
+    /// The node's applied log index at the last call of [`Watches::has_applied_more`].
     applied: Index,
     /// The oldest revision that can be read.
     oldest: Revision,
-    /// When to check for due progress notifications, if `seen` or `oldest` has changed since the last check.
+    /// When to check for due progress notifications. The check waits until `seen` or `oldest` has changed.
     next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
@@ -117,6 +117,7 @@ impl Watch {
             + 2 * (self.keys.first.len() + self.keys.end.as_ref().map_or(0, Vec::len))
     }
 
+    /// Whether the watch needs to be served: a response is due, or it is behind and has credit.
     fn wants_turn(&self) -> bool {
         self.is_response_due || self.is_behind && self.credit > 0
     }
@@ -293,7 +294,7 @@ impl Watches {
             let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
             watch.is_queued = false;
             if self.slow.contains(&id.0) {
-                // It is queued again once the client's buffer has drained.
+                // The watch is queued again once the client's buffer has drained.
                 continue;
             }
             if let Err(error) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
@@ -332,8 +333,8 @@ impl Watches {
     }
 
     /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
-    /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also sends progress notifications to
-    /// clients that could otherwise miss events after a reconnect.
+    /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress
+    /// notifications, without which a client that reconnects might have to resume from a compacted revision.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -357,7 +358,7 @@ impl Watches {
         }
     }
 
-    /// Sends a progress notification to a synced watch once the last revision reported to its client is in the
+    /// Schedules a progress notification for a synced watch once the last revision reported to its client is in the
     /// older half of the history. So after a reconnect the client can resume from a revision that is not compacted. The
     /// number of these notifications grows only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
@@ -408,8 +409,8 @@ impl Watch {
             return Err(Refusal::TooLarge { limit: EVENT_BYTES_MAX as u64, actual: events.len() as u64 });
         }
         if self.offset > 0 && self.reported < self.next {
-            // A fragment of a revision must have `from == next`. So an empty response first advances the client to
-            // that revision.
+            // A response with a fragment of a revision must have `from == next`. So an empty response first advances
+            // the client to that revision.
             let from = core::mem::replace(&mut self.reported, self.next);
             let response = ClientResponse::Events { tag, from, next: self.next, payload: Bytes::new() };
             out.push(Output::Reply { connection, response });

@@ -28,7 +28,7 @@ impl HistoryService {
         self.history.extend(pairs.into_iter().map(|(key, value)| (self.revision, key, value)));
     }
 
-    fn since(&self, revision: Revision) -> &[Change] {
+    fn changes_from(&self, revision: Revision) -> &[Change] {
         &self.history[self.history.partition_point(|change| change.0 < revision)..]
     }
 }
@@ -48,12 +48,12 @@ impl Service for HistoryService {
 
     fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
         assert!(revision.next() >= self.oldest);
-        self.since(revision.next()).iter().for_each(|(revision, key, _)| visit(*revision, key));
+        self.changes_from(revision.next()).iter().for_each(|(revision, key, _)| visit(*revision, key));
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         assert!(from.revision >= self.oldest);
-        for changes in self.since(from.revision).chunk_by(|one, other| one.0 == other.0) {
+        for changes in self.changes_from(from.revision).chunk_by(|one, other| one.0 == other.0) {
             if events.len() >= room {
                 return changes[0].0.into();
             }
@@ -89,6 +89,7 @@ impl Service for HistoryService {
 
 struct Client {
     keys: (Vec<u8>, Vec<u8>),
+    /// The client has received all its events before this revision.
     next: Revision,
     is_slow: bool,
 }
@@ -99,7 +100,8 @@ struct World {
     watches: Watches,
     clients: BTreeMap<WatchId, Client>,
     now: Time,
-    /// Responses with events, progress notifications, refusals after compaction, and installed snapshots.
+    /// How often each of these occurred: 0, a response with events; 1, a progress notification; 2, a refusal after
+    /// compaction; 3, an installed snapshot.
     counts: [usize; 4],
 }
 
@@ -129,19 +131,19 @@ impl World {
         self.rng.next_u64() % limit
     }
 
-    fn key(&mut self) -> Vec<u8> {
+    fn draw_key(&mut self) -> Vec<u8> {
         vec![b'a' + self.draw(12) as u8]
     }
 
     fn write(&mut self) {
-        let (one, other) = (self.key(), self.key());
+        let (one, other) = (self.draw_key(), self.draw_key());
         let value = vec![b'v'; self.draw(600) as usize];
         let second = (one != other).then(|| (other, vec![b'w']));
         self.service.write([(one, value)].into_iter().chain(second));
     }
 
-    fn watch(&mut self, tag: u64, from: Revision) {
-        let (first, end) = (self.key(), self.key());
+    fn add_watch(&mut self, tag: u64, from: Revision) {
+        let (first, end) = (self.draw_key(), self.draw_key());
         let id = (ConnectionId(tag % 3), tag);
         let request = Bytes::from(vec![first[0], end[0]]);
         let credit = self.draw(2000) as u32;
@@ -185,12 +187,12 @@ impl World {
         }
     }
 
-    fn step(&mut self, step: u64) {
+    fn step(&mut self, step_number: u64) {
         match self.draw(20) {
             0..10 => self.write(),
             10 if self.clients.len() < 30 => {
                 let from = self.service.oldest().0 + self.draw(self.service.revision().0 - self.service.oldest().0 + 5);
-                self.watch(step, Revision(from));
+                self.add_watch(step_number, Revision(from));
             }
             11 if self.draw(10) == 0 => {
                 let oldest = self.service.oldest().0;
@@ -230,7 +232,7 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
     let mut counts = [0; 4];
     for seed in 0..30 {
         let mut world = World::new(seed);
-        (0..2000).for_each(|step| world.step(step));
+        (0..2000).for_each(|step_number| world.step(step_number));
         for connection in 0..3 {
             world.watches.set_flow(ConnectionId(connection), true);
         }
@@ -276,9 +278,9 @@ fn identical_watches_share_event_buffers() {
 #[test]
 fn watches_time_out_without_leader() {
     let (mut world, timeout, mut out) = (World::new(1), Span::secs(1), Vec::new());
-    world.watch(3, Revision(1));
-    let mut maintain = |at: u64, has_leader| {
-        world.watches.maintain(&world.service, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
+    world.add_watch(3, Revision(1));
+    let mut maintain = |millis: u64, has_leader| {
+        world.watches.maintain(&world.service, Time::ZERO + Span::millis(millis), has_leader, timeout, &mut out);
         out.len()
     };
     assert_eq!([maintain(0, false), maintain(900, true), maintain(1000, false), maintain(1999, false)], [0; 4]);
@@ -310,10 +312,10 @@ fn compaction_triggers_progress_notification() {
     (0..20).for_each(|_| world.write());
     let from = world.service.revision().next();
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, from, 1000).unwrap();
-    let mut count_responses = |world: &mut World, at| {
+    let mut count_responses = |world: &mut World, seconds| {
         out.clear();
         world.watches.observe_changes(&world.service);
-        world.watches.maintain(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
+        world.watches.maintain(&world.service, Time::ZERO + Span::secs(seconds), true, Span::secs(1), &mut out);
         world.watches.serve(&world.service, &mut out);
         out.len()
     };

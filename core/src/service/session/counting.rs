@@ -1,13 +1,13 @@
-//! Decides which of the leaders' timestamps (stamps) advance log time.
+//! Decides which of the leaders' timestamps (*stamps*) *count*, that is, may advance log time.
 //!
 //! A leader computes its stamps as the log time after executing `base_index`, plus the time elapsed on its own
 //! clock. It does not know the stamps that another leader issued after that index. Two leaders might have started from
 //! the same log time, and one of them might have been running for a long time without followers. If the log then
-//! contains batches of both, the isolated leader's stamp would make log time jump. A session registered under the other
-//! leader would then age by time that passed before the session existed (H17).
+//! contained batches of both and every stamp counted, the isolated leader's stamp would make log time jump. A session
+//! registered under the other leader would age by time that passed before the session existed (H17).
 //!
-//! So a stamp counts only if every batch between `base_index` and the stamp's own batch has the same leader. In a
-//! recovered range that mixes batches of several leaders, log time stands still; it resumes under the next leader.
+//! So a stamp counts only if every batch between `base_index` and the stamp's own batch comes from the stamp's leader.
+//! In a recovered range that mixes batches of several leaders, log time stands still; it resumes under the next leader.
 //! A stamp always counts if its leader both proposes and executes the batch while it leads. So the difference in log
 //! time between two batches never exceeds the time that passed between their proposals.
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub struct StampFilter {
     view: View,
     index: Index,
-    /// Whether that batch's stamp counted.
+    /// Whether the stamp of the batch at `index` counted.
     counts: bool,
 }
 

@@ -21,10 +21,10 @@
 //! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
 //! applied the same batches therefore have the same sessions.
 //!
-//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. The session that has been
-//! silent longest is not evicted, because its client might be waiting for an answer, and a flood of new sessions must
-//! not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept replies of up to
-//! [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored in their slot; longer ones share
+//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. No session is evicted to
+//! make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood of
+//! new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
+//! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share a budget of
 //! [`CACHED_REPLY_BYTES_MAX`]. The replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
 //!
 //! **Brief replies.** Once [`CACHED_REPLY_BYTES_MAX`] is used up, a long reply is still delivered, but only its
@@ -76,7 +76,7 @@ pub enum CommandResult {
     Done,
     /// The request was executed.
     Reply {
-        /// The revision of its change, or the current revision if it changed nothing.
+        /// The revision of the request's change, or the current revision if it changed nothing.
         revision: Revision,
         /// The service's reply, or possibly its brief form if this is a duplicate request.
         payload: Bytes,
@@ -129,7 +129,7 @@ pub struct Machine<S> {
 enum SnapshotStage {
     /// There is no snapshot in progress.
     Idle,
-    /// The next part is this origin.
+    /// The next part is the state's origin, which the variant holds.
     Origin(Origin),
     /// The next part is a session.
     Sessions,
@@ -157,7 +157,7 @@ pub enum SnapshotPart<'a> {
     Other,
 }
 
-/// The kind of a part that follows the head of a snapshot.
+/// Tells the kind of any snapshot part except the first, which is the snapshot's head.
 pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
     match part.split_first() {
         Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
@@ -284,7 +284,7 @@ impl<S: Service> Machine<S> {
         answer.unwrap_or(CommandResult::Expired)
     }
 
-    /// Whether a write was executed or abandoned by its client. In both cases no later copy of it can be executed.
+    /// Whether a write was executed, or its client has abandoned it. In both cases no later copy can be executed.
     pub fn has_executed(&self, session: SessionId, sequence: Sequence) -> bool {
         let lookup = self.sessions.replies(session).map(|replies| replies.look_up(sequence));
         matches!(lookup, Some(Lookup::Cached(_) | Lookup::Stale))
@@ -500,9 +500,9 @@ fn hash_state(service: u64, sessions: u64, log_time: Time, revision: Revision) -
     hash_words([service, sessions, log_time.0, revision.0])
 }
 
-/// The replies of one batch, in one buffer. The batch's answers share it, so a request needs no allocation of its
-/// own. Answers are dropped once they are sent. Sessions keep copies, because a slice would keep the replies of the
-/// whole batch in memory.
+/// The replies of one batch, in one buffer. The batch's answers ([`CommandResult`]s) hold slices of it, so a request
+/// needs no allocation of its own. Answers are dropped once they are sent. Sessions keep copies instead: if a session
+/// kept a slice, the replies of the whole batch would stay in memory.
 struct BatchReplies {
     bytes: Vec<u8>,
     /// For each reply: its position in the batch, and its start and end in `bytes`.

@@ -31,7 +31,7 @@ pub(super) struct Replies {
     shared_bytes: usize,
 }
 
-/// The state of a sequence number.
+/// What a session knows about the request with a given sequence number.
 pub(super) enum Lookup<'a> {
     /// At or below the mark.
     Stale,
@@ -56,7 +56,7 @@ pub(super) struct CachedReply {
 pub(super) enum Payload {
     /// Stored in the slot.
     Inline(Inline),
-    /// Stored in its own allocation.
+    /// Stored in its own allocation, which clones of the payload share.
     Shared(Bytes),
 }
 
@@ -148,8 +148,8 @@ impl Replies {
         }
     }
 
-    /// Stores the reply to a request that is [`Lookup::New`]. If the reply exceeds `free_bytes`, stores the brief
-    /// form that `write_brief_reply` appends to an empty buffer.
+    /// Stores the reply to a request that is [`Lookup::New`]. If the reply fits neither into its slot nor into
+    /// `free_bytes`, stores the brief form that `write_brief_reply` appends to an empty buffer.
     pub fn insert(
         &mut self,
         sequence: Sequence,

@@ -15,13 +15,13 @@ use core::ops::Bound;
 /// Maximum number of open sessions. Each takes about 4 KiB if its reply window is full of short replies.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
-/// Maximum bytes of long replies cached across all sessions.
+/// Maximum bytes of long replies cached across all sessions. A reply is *long* if it does not fit into its slot.
 pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The open sessions.
 ///
-/// - `expiry_queue` has one entry for each session, at or before its expiry. Requests are far more frequent than
-///   expiries, so an entry is rescheduled only when its time is reached, not on every request.
+/// - `expiry_queue` has one entry for each session, timed at or before the session's expiry. Requests are far more
+///   frequent than expiries, so an entry is rescheduled only when its time is reached, not on every request.
 /// - `hash_sum` is the sum of the sessions' hashes, and `cached_bytes` is the total size of their long replies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {
@@ -47,7 +47,7 @@ struct Session {
     replies: Replies,
     /// Log time of the last request.
     last_active: Time,
-    /// The time of its entry in `Sessions::expiry_queue`.
+    /// When to check whether this session has expired: the time of its entry in `Sessions::expiry_queue`.
     check_at: Time,
     hash: u64,
 }
@@ -112,7 +112,7 @@ impl Sessions {
         }
     }
 
-    /// Opens a session. Returns false if there are too many.
+    /// Opens a session. Returns false if [`SESSIONS_MAX`] sessions are already open.
     pub fn register(&mut self, id: SessionId, now: Time) -> bool {
         if self.by_id.len() >= SESSIONS_MAX {
             return false;
@@ -142,7 +142,8 @@ impl Sessions {
         self.with_replies(id, now, |_, _| ()).is_some()
     }
 
-    /// Keeps a session alive. Calls `update` with its replies and the number of bytes still free for long replies.
+    /// Keeps a session alive, and calls `update` with the session's replies and the number of bytes still free for long
+    /// replies. Returns `None` if the session is not open.
     pub fn with_replies<T>(
         &mut self,
         id: SessionId,
@@ -198,7 +199,7 @@ impl Sessions {
         captured
     }
 
-    /// Restores a session from a snapshot. Returns false if there are too many, or they are out of order.
+    /// Restores a session from a snapshot. Returns false if there are too many sessions, or their ids are out of order.
     pub fn restore(&mut self, id: SessionId, last_active: Time, mark: Sequence) -> bool {
         let in_order = self.by_id.last_key_value().is_none_or(|(last, _)| *last < id);
         if !in_order || self.by_id.len() >= SESSIONS_MAX {

@@ -25,24 +25,24 @@ struct Log {
 }
 
 impl Log {
-    /// A log whose first batches open `sessions` sessions at log time zero.
-    fn new(sessions: usize) -> Self {
+    /// A log whose first batches open `session_count` sessions at log time zero.
+    fn new(session_count: usize) -> Self {
         let mut log = Self { machine: Machine::new(Tape::default(), TTL), index: 0, sessions: vec![], notes: vec![] };
-        for _ in 0..sessions {
+        for _ in 0..session_count {
             log.register(0);
         }
         log
     }
 
-    fn register(&mut self, stamp: u64) {
-        let answers = self.apply(stamp, &[Command::Register]);
+    fn register(&mut self, time: u64) {
+        let answers = self.apply(time, &[Command::Register]);
         let [CommandResult::Registered { session, ttl: TTL }] = answers[..] else { panic!("{answers:?}") };
         assert_eq!(session, SessionId { index: Index(self.index), position: 0 });
         self.sessions.push(session);
     }
 
-    fn apply(&mut self, stamp: u64, commands: &[Command]) -> Vec<CommandResult> {
-        self.apply_stamped(Stamp::without_leader(Time(stamp)), commands)
+    fn apply(&mut self, time: u64, commands: &[Command]) -> Vec<CommandResult> {
+        self.apply_stamped(Stamp::without_leader(Time(time)), commands)
     }
 
     fn apply_stamped(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<CommandResult> {
@@ -88,7 +88,7 @@ impl Log {
     }
 }
 
-/// The expected answer to the `nth` execution.
+/// The expected answer to the request that was executed `nth`. `first` is false for a repeated copy of it.
 fn reply(nth: u64, first: bool) -> CommandResult {
     CommandResult::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
 }
@@ -210,8 +210,8 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[0] }]);
     assert_eq!(log.machine.next_expiry(), Some(Time(150)));
-    let (renewed, lost) = (log.request(1, 1, 0), log.request(0, 1, 0));
-    assert_eq!(log.apply(149, &[renewed, lost]), [reply(2, true), CommandResult::Expired]);
+    let (of_renewed, of_expired) = (log.request(1, 1, 0), log.request(0, 1, 0));
+    assert_eq!(log.apply(149, &[of_renewed, of_expired]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
@@ -221,23 +221,23 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.machine.sessions(), 0, "at the maximum log time, sessions expire without an endless loop");
 }
 
-/// A stamp of `round`. Its leader had executed the log up to `base_index` when it began to issue log time.
+/// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to issue log time.
 fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
     Stamp { time: Time(time), view: View { round, node: NodeId(1) }, base_index: Index(base_index) }
 }
 
 #[test]
-fn stamp_of_stale_leader_does_not_age_sessions() {
-    for (first, other) in [(2, 1), (1, 2)] {
+fn stamp_of_concurrent_leader_does_not_age_sessions() {
+    for (first_round, other_round) in [(2, 1), (1, 2)] {
         let mut log = Log::new(0);
         assert!(matches!(
-            log.apply_stamped(stamp(first, 0, 10), &[Command::Register])[..],
+            log.apply_stamped(stamp(first_round, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
         // The other leader started from the same log time, but earlier in real time. Its proposal is valid, but its
         // stamp does not count.
-        assert_eq!(log.apply_stamped(stamp(other, 0, 500), &[]), []);
-        assert_eq!(log.apply_stamped(stamp(other, 0, 700), &[]), []);
+        assert_eq!(log.apply_stamped(stamp(other_round, 0, 500), &[]), []);
+        assert_eq!(log.apply_stamped(stamp(other_round, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));
         log.apply_stamped(stamp(3, 3, 109), &[]);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(109), 1));
@@ -286,7 +286,7 @@ fn full_session_table_refuses_registration_without_eviction() {
 }
 
 #[test]
-fn reply_over_cache_limit_is_abridged_on_retry() {
+fn reply_over_cache_limit_is_cached_in_brief_form() {
     let mut sessions = Sessions::new(TTL);
     let id = SessionId { index: Index(1), position: 0 };
     sessions.register(id, Time(0));
@@ -404,8 +404,8 @@ fn f19_lowest_sequence_number_is_not_treated_as_duplicate() {
         let request = log.request(session, 1, 0);
         assert_eq!(log.apply_one(request), reply(1 + session as u64, true), "the lowest sequence number executes");
     }
-    // Zero is the mark of a client that has received no answer. Zero is not a valid sequence number, so nothing is
-    // executed.
+    // Zero is the acknowledged mark of a client that has received no answer. So a request with sequence number zero is
+    // stale, and is not executed.
     let request = log.request(0, 0, 0);
     assert_eq!(log.apply_one(request), CommandResult::Stale);
     let request = log.request(0, 2, 0);

@@ -31,11 +31,12 @@ impl Fixture {
 }
 
 #[test]
-fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
+fn a_snapshot_holds_the_current_and_the_next_configuration() {
     let mut fixture = Fixture::new();
     fixture.apply();
     let (index, state_hash) = (fixture.machine.applied(), fixture.machine.state_hash());
     let genesis = fixture.history.latest().clone();
+    // `detail_count` is 0 for a change of settings only, 1 with disks, and 2 with disks, addresses and a higher level.
     for (at, epoch, detail_count) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
         let (disks, addresses) = (vec![DiskNonce(1); detail_count.min(1)], vec![Default::default(); detail_count / 2]);
@@ -77,7 +78,7 @@ fn snapshot_with_overflowing_counter_is_rejected() {
         let words = words.iter().flat_map(|word| word.to_le_bytes());
         [tag].into_iter().chain(words).collect::<Vec<u8>>()
     };
-    let session = |index, mark| part(1, &[index, 0, 0, mark]);
+    let session = |index, acked_sequence| part(1, &[index, 0, 0, acked_sequence]);
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
     assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "a session of a later batch");
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"cluster":"5a0c...","format":"ios-backup-2","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
-//! the snapshot of that member              without history and sessions: see `core/store/src/backup.rs`
+//! the snapshot taken by `member`           without history and sessions: see `core/store/src/backup.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of all earlier bytes         32 bytes
@@ -38,8 +38,9 @@ pub struct Head {
     pub member: NodeId,
     /// When the snapshot was copied, in UTC: `2026-12-22T13:40:06Z`.
     pub time: String,
-    /// The revision and the index of the state.
+    /// The revision of the state.
     pub revision: Revision,
+    /// The last log index in the state.
     pub index: Index,
 }
 
@@ -121,17 +122,17 @@ pub struct Checksum {
 }
 
 impl Checksum {
-    pub fn add(&mut self, part: &[u8]) {
-        self.hash.update(part);
-        self.length += part.len() as u64;
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.hash.update(bytes);
+        self.length += bytes.len() as u64;
     }
 
-    /// Returns the empty lines and the SHA-256.
+    /// Returns the trailer: empty lines as padding, and then the SHA-256.
     pub fn end(mut self) -> Vec<u8> {
-        let mut end = vec![b'\n'; (self.length.next_multiple_of(ALIGNMENT_BYTES) - self.length) as usize];
-        self.hash.update(&end);
-        end.extend_from_slice(&self.hash.finalize());
-        end
+        let mut trailer = vec![b'\n'; (self.length.next_multiple_of(ALIGNMENT_BYTES) - self.length) as usize];
+        self.hash.update(&trailer);
+        trailer.extend_from_slice(&self.hash.finalize());
+        trailer
     }
 }
 

@@ -46,8 +46,8 @@ pub fn line(pair: Pair<'_>, ttl: Option<Span>) -> String {
 }
 
 /// The last line of an export, with the number of keys.
-pub fn last_line(keys: u64) -> String {
-    format!("{}\n", json!({"keys": keys}))
+pub fn last_line(key_count: u64) -> String {
+    format!("{}\n", json!({"keys": key_count}))
 }
 
 /// Inserts bytes as a string under `name`, or in hexadecimal under `{name}_hex` if they are not UTF-8.

@@ -29,7 +29,7 @@ pub struct Holding {
     pub until: Time,
 }
 
-/// The reason why a claim is not held any more.
+/// The reason why a claim has ended, whether or not it was ever held.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
     Released,
@@ -159,7 +159,7 @@ impl Claim {
 impl Recipe for Claim {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let context = &mut StepContext { now, out };
-        // The application stops at `until`, so a later answer must not revive the claim.
+        // The application stops at `until`, so an answer that arrives after that time must not revive the claim.
         if self.holding().is_some_and(|holding| holding.until <= now) {
             self.end(context, End::Lost);
         }

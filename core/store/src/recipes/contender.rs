@@ -19,8 +19,8 @@ use iosdb_core::{
     client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 
-/// The timeout for deleting the key. The deletion is submitted once: a retry could delete the key of a later call with
-/// the same lease.
+/// The timeout for deleting the key. The deletion is submitted once: a retry could delete the key of a later contender
+/// with the same lease.
 const RELEASE_TIMEOUT: Span = Span::secs(600);
 
 /// The state of a contender. It changes only on the outcome of a request, and on [`RecipeInput::Release`].
@@ -39,8 +39,9 @@ pub enum ContenderState {
 }
 
 /// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, unless it is still
-/// unknown whether the key was created. Deferring the deletion until that is known is unsafe: by then a retry with the
-/// same lease may have won with that key. So, as with etcd, the key stays until a retry adopts it or the lease ends.
+/// unknown whether the key was created. Deferring the deletion until that is known is unsafe: by then the caller may
+/// have retried, and a new contender with the same lease may have won with that key. So, as with etcd, such a key stays
+/// until a new contender adopts it or the lease ends.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,

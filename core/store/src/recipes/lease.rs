@@ -3,7 +3,7 @@
 //! The client chooses the lease id. So when the outcome of the grant is unknown, a refresh of that id tells whether the
 //! lease exists. Each id is granted only once: if the lease does not exist, the next grant uses a new id. So an id
 //! always means the same lease, and a successful refresh proves that the lease and its keys have existed without
-//! interruption. An abandoned grant may still be executed. The resulting lease has no keys, and expires.
+//! interruption. An abandoned grant may still be executed. The lease that it creates has no keys, and expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -82,7 +82,7 @@ impl LeaseKeeper {
         self.requests.ready_at().filter(|_| !self.is_finished())
     }
 
-    /// Requests a lease with another id, because this one has ended.
+    /// Starts again with a new lease id, because the current lease does not exist or its id is already taken.
     pub fn replace(&mut self) {
         self.lease = random_lease_id(&mut self.rng);
         self.stage = LeaseStage::Grant;
@@ -157,7 +157,7 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// Records that the lease existed after `sent`.
+    /// Records that a grant or refresh sent at time `sent` has succeeded, so the lease existed after that time.
     fn confirm(&mut self, sent: Time, ttl: Span) {
         self.ttl = ttl;
         self.stage = LeaseStage::Refresh;

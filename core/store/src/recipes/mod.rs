@@ -2,12 +2,12 @@
 //!
 //! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a
 //! [`Client`](iosdb_core::client::Client). It has no clock, no connection and no session: a driver submits its requests
-//! to a client and opens its watches there. So the simulator, the Rust client, `ios lock` and the gateway for etcd run
+//! and opens its watches through a client. So the simulator, the Rust client, `ios lock` and the gateway for etcd run
 //! the same code.
 //!
 //! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
 //! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as etcd does.
-//! - [`Observer`] reports the leader of an election, and its changes.
+//! - [`Observer`] reports the leader of an election, and changes of the leader or of its value.
 //!
 //! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
 //! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
@@ -17,7 +17,7 @@
 //! log time, so it uses its own monotonic clock: the lease is held until 99 % of the time to live has passed since the
 //! last acknowledged refresh was *sent*. The refresh was executed after it was sent, so the client stops before the
 //! store ends the lease, as long as the clock rates of client and members differ by less than 1 %. The application must
-//! stop at that moment without waiting to be told. A paused process notices nothing, so only a write guarded by the
+//! stop at that 99 % mark without waiting to be told. A paused process notices nothing, so only a write guarded by the
 //! [`Fence`] is safe in all cases.
 
 mod claim;
@@ -60,7 +60,7 @@ pub enum RecipeInput {
     Outcome { request: OperationId, outcome: Outcome },
     /// Changes arrived, as a list of [`crate::Event`]. An empty list changes nothing.
     Events { watch: WatchId, payload: Bytes },
-    /// A watch was cancelled, for example because its next revision is compacted.
+    /// A watch was cancelled, for example because the next revision that it needs has been compacted.
     WatchEnded { watch: WatchId },
     /// The time returned by [`Recipe::deadline`] has been reached.
     Wake,
@@ -82,8 +82,8 @@ pub enum RecipeOutput {
         payload: Bytes,
         deadline: Time,
     },
-    /// Report changes from this revision on. `payload` is an encoded [`crate::Watch`]. A recipe has at most one watch
-    /// at a time, and uses each watch id once.
+    /// Open a watch for changes from revision `from` on. `payload` is an encoded [`crate::Watch`]. A recipe has at most
+    /// one watch at a time, and uses each watch id once.
     Watch {
         watch: WatchId,
         payload: Bytes,
@@ -101,7 +101,7 @@ pub enum RecipeOutput {
 /// An event for the application.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Report {
-    /// Other claims are ahead in the queue. `predecessor` is the key just ahead of this one.
+    /// Other claims are ahead in the queue. `predecessor` is the key just ahead of this claim's key.
     Waiting { predecessor: Bytes },
     /// The claim is held until the time in the `Holding`. Reported again after each refresh.
     Held(Holding),

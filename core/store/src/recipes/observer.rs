@@ -1,6 +1,6 @@
 //! Follows an election: reports the leader, and every change of the leader or of its value.
 //!
-//! The observer reads the leader's key and then watches it. While there is no leader, it watches for the first
+//! The observer reads the leader's key and then watches that key. While there is no leader, it watches for the first
 //! candidate's key. After any event it reads the leader again, so it may skip a value that is replaced quickly.
 
 use super::{
@@ -33,13 +33,14 @@ impl Leader {
         Ok(Self::unchecked(pair))
     }
 
+    /// Like [`Leader::of`], but also accepts a key without a lease.
     fn unchecked(pair: &Pair<'_>) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
         Self { fence, value: Bytes::copy_from_slice(pair.value) }
     }
 }
 
-/// Follows one election. It sends [`Report::Leader`] after the first read, and after each change.
+/// Follows one election. It outputs [`Report::Leader`] after the first read, and after each change.
 #[derive(Clone, Debug)]
 pub struct Observer {
     prefix: Vec<u8>,

@@ -19,7 +19,7 @@ const RETRY_DELAY: Span = Span::millis(20);
 /// The timeout of one attempt.
 pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);
 
-/// The context of one step.
+/// The time and the output list of one call of [`Recipe::step`](super::Recipe::step).
 pub(super) struct StepContext<'a> {
     pub now: Time,
     pub out: &'a mut Vec<RecipeOutput>,
@@ -42,7 +42,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// A recipe with two sequences uses odd request ids for one and even ids for the other, so they never collide.
+    /// `parity` is 0 for even request ids and 1 for odd ones, so that the ids of a recipe's two sequences never
+    /// collide.
     pub fn new(parity: u64) -> Self {
         Self { last_id: OperationId(parity), pending_since: None, not_before: Time::ZERO }
     }
@@ -159,7 +160,7 @@ impl<'a> Answer<'a> {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Refused(error)) => Answer::Refused(error),
-                // The results are lost. A retry will see whatever state this request has left.
+                // A brief reply omits the results. A retry will see whatever state this request has left.
                 Ok(Reply::Brief(brief)) => {
                     Answer::Failed { is_outcome_unknown: brief != BriefReply::Refused, why: brief.to_string() }
                 }

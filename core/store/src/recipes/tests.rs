@@ -70,20 +70,21 @@ impl Harness {
 
     fn execute(&mut self, request: &[u8]) -> Bytes {
         self.index += 1;
-        let at = ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: Default::default() };
-        self.store.advance(&at);
+        let context =
+            ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: Default::default() };
+        self.store.advance(&context);
         let mut reply = Vec::new();
-        self.store.apply(&at, request, &mut reply);
+        self.store.apply(&context, request, &mut reply);
         Bytes::from(reply)
     }
 
-    /// Another client changes the store.
+    /// A client without a recipe changes the store.
     fn change(&mut self, operation: Operation<'_>) -> &mut Self {
         self.execute(&encode(&[operation]).unwrap());
         self
     }
 
-    /// The first request of a client is executed and answered.
+    /// The oldest pending request of a client is executed and answered.
     fn answer(&mut self, client: usize) -> &mut Self {
         let (request, execution_mode, payload) = self.clients[client].requests.remove(0);
         let reply = match execution_mode {
@@ -98,7 +99,8 @@ impl Harness {
         self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The first request of a client is executed, but its answer is lost. The retry gets the brief form of the reply.
+    /// The oldest pending request of a client is executed, but its answer is lost. The retry gets the brief form of the
+    /// reply.
     fn answer_briefly(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
@@ -115,7 +117,7 @@ impl Harness {
         self
     }
 
-    /// The first request of a client gets no answer. `executed` says whether it took effect.
+    /// The oldest pending request of a client gets no answer. `executed` says whether it took effect.
     fn lose_answer(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
@@ -125,7 +127,7 @@ impl Harness {
         self.input(client, "gets no answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The first request of a client ends without having been executed.
+    /// The oldest pending request of a client ends without having been executed.
     fn not_done(&mut self, client: usize, why: WhyNotDone) -> &mut Self {
         let (request, ..) = self.clients[client].requests.remove(0);
         self.input(client, "gets: not done", RecipeInput::Outcome { request, outcome: Outcome::NotDone { why } })
@@ -153,7 +155,7 @@ impl Harness {
         self.input(client, &format!("proclaims {value}"), RecipeInput::Proclaim { value: Bytes::from(value) })
     }
 
-    /// Time passes until the next deadline of a client.
+    /// Sets the clock to the next deadline of a client, and wakes that client.
     fn wake(&mut self, client: usize) -> &mut Self {
         self.now = self.clients[client].recipe.deadline().expect("the recipe has a deadline");
         let label = format!("wakes at {}", self.now);
@@ -242,7 +244,7 @@ fn describe_operation(operation: &Operation<'_>) -> String {
 }
 
 #[test]
-fn uncontended_lock_takes_two_requests_and_release_one() {
+fn uncontended_lock_takes_two_requests_to_acquire_and_one_to_release() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).answer_all(0).check(expect![[r#"
         > a starts
@@ -329,7 +331,7 @@ fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
 }
 
 #[test]
-fn refresh_resolves_unknown_grant() {
+fn refresh_resolves_unknown_outcome_of_grant() {
     let mut harness = Harness::new();
     harness.start(claim(None, 1)).lose_answer(0, true).wake(0).answer_all(0).check(expect![[r#"
         > a starts
@@ -474,7 +476,7 @@ fn semaphore_admits_one_holder_per_permit() {
 }
 
 #[test]
-fn claim_fails_if_permit_count_differs_from_holder() {
+fn claim_fails_if_holder_has_a_different_permit_count() {
     for (holder_permits, newcomer_permits) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut harness = Harness::new();
         for seed in 0..3 {
@@ -616,7 +618,7 @@ fn refused_value_is_not_written_by_delayed_attempt() {
 }
 
 #[test]
-fn request_is_retried_after_lost_results() {
+fn request_is_retried_after_brief_reply_without_results() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
     harness.answer_briefly(0).wake(0).answer_all(0).check(expect![[r#"

@@ -1,10 +1,11 @@
 //! A participant in the queue for a lock, an election or a semaphore.
 //!
 //! Each participant attaches a key `NAME/<lease id in hexadecimal>` to its lease. The keys with the lowest create
-//! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
+//! revisions hold the permits. A lock or an election has one permit. This is the layout of etcd's own locks and
+//! elections.
 //!
 //! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
-//! ahead of it. It fails if that key is the oldest, and otherwise waits until the conflicting participant leaves.
+//! ahead of it. The participant fails if that key is the oldest, and otherwise waits until the key's owner leaves.
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
 //! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
@@ -37,7 +38,7 @@ use iosdb_core::{
 pub const PERMITS_MAX: u32 = 1000;
 /// How many keys of the queue are read to find the oldest one, when participants disagree about the number of permits.
 const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
-/// Separates the lease from the number of permits in the key of a semaphore.
+/// Separates the lease id from the number of permits in the key of a semaphore.
 const PERMITS_SEPARATOR: &str = "-of-";
 
 /// The lock, election or semaphore that a claim takes part in.
@@ -126,7 +127,7 @@ pub(super) struct Waiter {
     has_permit_conflict: bool,
     /// Whether an attempt to put the key has an unknown outcome, and so may have taken effect.
     may_have_entered: bool,
-    /// See [`super::contender`].
+    /// Whether the participant follows etcd in the points that [`super::contender`] lists.
     is_etcd_compatible: bool,
 }
 
@@ -205,7 +206,8 @@ impl Waiter {
         self.next_request().is_none()
     }
 
-    /// Sets a new value for the key. It is written once the participant holds a permit (at once in etcd mode).
+    /// Sets a new value for the key. It is written once the participant holds a permit. An etcd-compatible participant
+    /// writes it even while it waits.
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
         if let Some(own) = &mut self.own_key {
@@ -285,7 +287,7 @@ impl Waiter {
                 encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
             }
             Some(own) => {
-                // A delayed retry must not restore an old value, so each attempt is conditional on the previous write.
+                // A delayed retry must not restore an old value, so each attempt requires an unchanged modify revision.
                 let key = &own.fence.key[..];
                 let target = crate::Target::Modified(own.modified);
                 let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
@@ -351,8 +353,8 @@ impl Waiter {
         Ok(())
     }
 
-    /// Handles a transaction that read this participant's key instead of writing it. `value` is the value that it was
-    /// meant to write.
+    /// Handles a transaction that read this participant's key instead of writing it. `value` is what the transaction
+    /// was meant to write.
     fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
         let (Some(own), Some(found)) = (&mut self.own_key, &found) else { return self.own_key = found };
@@ -378,8 +380,8 @@ impl Waiter {
 
     /// Keeps the previous value, because the new one was refused.
     ///
-    /// An earlier attempt to write the new value may still be in flight. Each attempt is conditional on the key's last
-    /// write. Rewriting the previous value therefore fences off that attempt.
+    /// An earlier attempt to write the new value may still be in flight. Each attempt requires that the key's modify
+    /// revision is unchanged. So rewriting the previous value ensures that the earlier attempt can no longer succeed.
     fn keep_previous_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
         let own = self.own_key.as_mut().expect("only the holder of a key replaces its value");
         let is_wanted = self.target.value == refused;
@@ -394,8 +396,8 @@ impl Waiter {
         }
     }
 
-    /// Processes a read of the queue at `revision`. It lists this participant's key and then the keys ahead of it,
-    /// newest first.
+    /// Processes a read of the queue at `revision`. `queue` lists this participant's key and then the keys ahead of
+    /// that key, newest first.
     fn read_queue(
         &mut self,
         context: &mut StepContext,
@@ -438,7 +440,7 @@ impl Waiter {
         Ok(())
     }
 
-    /// Waits for the deletion of one of these keys.
+    /// Opens a watch for the deletion of any of `keys`, from revision `from` on.
     fn watch(&mut self, context: &mut StepContext, keys: Vec<Bytes>, from: Revision) {
         let (first, last) =
             (keys.iter().min().expect("keys is not empty"), keys.iter().max().expect("keys is not empty"));
@@ -465,6 +467,7 @@ impl Waiter {
         }
     }
 
+    /// Marks the queue as stale, so that the next request reads it again.
     fn read_again(&mut self) {
         if let Some(own) = &mut self.own_key {
             own.is_stale = true;

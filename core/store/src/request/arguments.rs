@@ -37,7 +37,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The part of the interval from `from` on.
+    /// The part of the interval that starts at `from`. A single key is returned unchanged.
     pub fn starting_at(&self, from: &'a [u8]) -> Self {
         match *self {
             Keys::One(key) => Keys::One(key),
@@ -54,7 +54,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The longer of the interval's bounds, for checking size limits.
+    /// The bound of the interval that has more bytes, for checking size limits.
     pub(crate) fn longest_bound(&self) -> &'a [u8] {
         match *self {
             Keys::Between(first, end) if end.len() > first.len() => end,
@@ -139,7 +139,7 @@ pub struct Range<'a> {
 const ANY_REVISION: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
 
 impl<'a> Range<'a> {
-    /// A value of `at` that stands for the negative revisions of etcd. It is refused as compacted.
+    /// A value of `at` that stands for any negative revision in an etcd request. Such a read is refused as compacted.
     pub const NEGATIVE_REVISION: Revision = Revision(1 << 63);
 
     /// All entries of these keys in the current state, in the order of their keys.
@@ -168,7 +168,7 @@ pub struct Put<'a> {
     /// `None` keeps the current value, and fails if the key does not exist.
     pub value: Option<&'a [u8]>,
     pub lease: PutLease,
-    /// Return the entry as it was before.
+    /// Whether to return the entry as it was before the write.
     pub previous: bool,
 }
 
@@ -177,7 +177,7 @@ pub struct Put<'a> {
 pub enum PutLease {
     /// This lease. With [`LeaseId::NONE`], the key has no lease.
     To(LeaseId),
-    /// The key's current lease. Fails if there is no such key.
+    /// The key's current lease. The put fails if the key does not exist.
     Keep,
 }
 

@@ -20,8 +20,8 @@ use iosdb_core::{Revision, service::Access};
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. Etcd's limit is
 /// configurable, and 128 by default.
 pub const OPERATIONS_MAX: usize = 1024;
-/// The highest revision that [`Operation::RaiseRevision`] accepts. More revisions remain above it than a store can
-/// ever use.
+/// The highest revision that [`Operation::RaiseRevision`] accepts. A store can never use up the revisions that remain
+/// above it.
 pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
 pub const DEPTH_MAX: usize = 16;
@@ -37,7 +37,7 @@ pub enum BadRequest {
     TooManyOperations,
     /// Transactions are nested deeper than [`DEPTH_MAX`].
     TooDeep,
-    /// This operation must be the only one of its request.
+    /// The request has several operations, but the one with this name must be alone in its request.
     NotAlone(&'static str),
     /// The request would raise the revision above [`RAISED_REVISION_MAX`].
     RevisionTooHigh,
@@ -60,7 +60,7 @@ impl core::error::Error for BadRequest {}
 
 /// Encodes a request.
 pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
-    // This is the exact encoded length of a put, so most requests need only one allocation.
+    // For a put without a lease this estimate is exact, so most requests need only one allocation.
     let estimated_len = |operation: &Operation<'_>| {
         10 + operation.key().map_or(0, <[u8]>::len) + operation.value().map_or(0, <[u8]>::len)
     };
@@ -127,7 +127,7 @@ pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
         return Err(BadRequest::Empty);
     }
     if count > 1
-        && let Some(operation) = find_exclusive(operations)
+        && let Some(operation) = find_must_be_alone(operations)
     {
         return Err(BadRequest::NotAlone(operation.name()));
     }
@@ -135,7 +135,8 @@ pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
     Ok(if writes { Access::Write } else { Access::Read })
 }
 
-/// Checks a list of operations at this depth, and returns how many there are, nested ones included.
+/// Checks a list of operations that is nested `depth` deep. Returns their number, including nested operations and
+/// conditions.
 fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize, BadRequest> {
     let mut count = 0;
     for operation in operations {
@@ -164,10 +165,10 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
     Ok(count)
 }
 
-/// Finds an operation that must be the only one in its request. Searches a valid list at every depth.
-fn find_exclusive<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
+/// Finds an operation that must be the only one in its request. Also searches nested branches. The list must be valid.
+fn find_must_be_alone<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
     operations.items().find_map(|operation| match operation {
-        Operation::If { then, otherwise, .. } => find_exclusive(then).or_else(|| find_exclusive(otherwise)),
+        Operation::If { then, otherwise, .. } => find_must_be_alone(then).or_else(|| find_must_be_alone(otherwise)),
         other => other.must_be_alone().then_some(other),
     })
 }

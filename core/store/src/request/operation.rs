@@ -39,7 +39,7 @@ pub enum Operation<'a> {
         keys: Keys<'a>,
         /// Maximum number of keys to delete. The lowest keys are deleted first.
         limit: u32,
-        /// Return the deleted entries.
+        /// Whether to return the deleted entries.
         previous: bool,
     },
     /// Adds to a value that is a signed 64-bit decimal number. An absent key counts as 0.
@@ -47,8 +47,8 @@ pub enum Operation<'a> {
         key: &'a [u8],
         by: i64,
     },
-    /// Creates a unique key: the prefix, the revision in 16 hexadecimal digits, and the operation's position in the
-    /// request in 4 digits.
+    /// Creates a unique key. It consists of the prefix, the revision (16 hexadecimal digits), and the operation's
+    /// position among the executed operations of its request (4 hexadecimal digits).
     PutSequential {
         prefix: &'a [u8],
         value: &'a [u8],
@@ -66,7 +66,7 @@ pub enum Operation<'a> {
         lease: LeaseId,
         ttl: Span,
     },
-    /// Resets the TTL of these leases.
+    /// Gives each of these leases its full TTL again.
     Refresh {
         leases: List<'a, LeaseId>,
     },
@@ -136,7 +136,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Its name, for error messages.
+    /// The operation's name, for error messages.
     pub fn name(&self) -> &'static str {
         match self {
             Operation::Range(_) => "range",
@@ -157,7 +157,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// A key that the operation changes or reads, if there is one. For an interval, this is the longer bound.
+    /// A key that the operation changes or reads, if there is one. For an interval, the bound with more bytes.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest_bound()),
@@ -179,14 +179,14 @@ impl<'a> Operation<'a> {
         match *self {
             Put(put) => Some(put.key),
             Increment { key, .. } => Some(key),
-            // The key of a sequential put is new, and is chosen when it is executed.
+            // The key of a sequential put is new, and is not known until the put is executed.
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
             Compact { .. } | RaiseRevision { .. } | Alarm { .. } => None,
         }
     }
 
-    /// The value that the operation would write, or the bytes that it would add to a value.
+    /// The value that the operation carries: the bytes that it writes, or adds to a value, when it is executed.
     pub(crate) fn value(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Put(Put { value, .. }) => value,

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
 /// A condition that must hold for every key in an interval. If the interval has no keys, the condition is checked
-/// once, with version, revisions and lease all 0. A condition on the value then fails.
+/// once, with version, revisions and lease all 0. A condition on the value fails for such an interval.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compare<'a> {
     pub keys: Keys<'a>,
@@ -34,17 +34,17 @@ pub enum Target<'a> {
 }
 
 impl<'a> Compare<'a> {
-    /// The key has this value.
+    /// The condition that the key has this value.
     pub const fn value(key: &'a [u8], value: &'a [u8]) -> Self {
         Self { keys: Keys::One(key), relation: Relation::Equal, target: Target::Value(value) }
     }
 
-    /// The key does not exist.
+    /// The condition that the key does not exist.
     pub const fn absent(key: &'a [u8]) -> Self {
         Self { keys: Keys::One(key), relation: Relation::Equal, target: Target::Version(0) }
     }
 
-    /// The key exists.
+    /// The condition that the key exists.
     pub const fn present(key: &'a [u8]) -> Self {
         Self { relation: Relation::Greater, ..Self::absent(key) }
     }
@@ -91,7 +91,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Adds a condition. All of them must hold.
+    /// Adds a condition. The `then` branch runs only if all conditions hold.
     pub fn when(mut self, compare: Compare<'_>) -> Self {
         compare.encode(&mut self.compares);
         self
@@ -109,8 +109,8 @@ impl Transaction {
         self
     }
 
-    /// Writes `value` if the key's current value is `expected`, where `None` means that the key is absent. Otherwise it
-    /// changes nothing, and the outcome shows the key with its revisions, but without its value.
+    /// Writes `value` if the key's current value is `expected`, where `None` means that the key is absent. Otherwise
+    /// nothing changes, and the outcome shows the key with its revisions, but without its value.
     pub fn compare_and_set(key: &[u8], expected: Option<&[u8]>, value: &[u8]) -> Self {
         let compare = expected.map_or(Compare::absent(key), |expected| Compare::value(key, expected));
         let current = Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(key)) });

@@ -14,10 +14,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots in one allocation, so that growing never moves more than this many entries.
 const CHUNK_SIZE: usize = 1 << 10;
-/// Number of hints in one bucket, which is half a cache line. On average a bucket serves at most half that many keys,
-/// so a key's hint is rarely pushed out by those of other keys.
+/// Number of hints in one bucket. A bucket fills half a cache line. On average it serves at most half as many keys as
+/// it has hints, so a key's hint is rarely pushed out by those of other keys.
 const BUCKET_SIZE: usize = 4;
-/// The initial number of buckets. With fewer keys, the map alone is just as fast.
+/// The number of buckets that growth starts from. There are none until there are enough keys for this many buckets:
+/// with fewer keys, the map alone is just as fast.
 const BUCKETS_MIN: usize = 16;
 /// Maximum number of buckets. If there are more keys than the buckets can hold, the hints cover the frequently written
 /// keys.
@@ -27,7 +28,7 @@ const BUCKETS_MAX: usize = 1 << 19;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     slot_by_key: BTreeMap<Key, u32>,
-    /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
+    /// The slots, without gaps: when an entry is removed, the last entry moves into the freed slot.
     slots: Vec<Vec<(Key, Entry)>>,
     /// The buckets. Their number is zero or a power of two. The low bits of a key's hash select its bucket. Each bucket
     /// keeps its most recent hints.
@@ -69,13 +70,13 @@ impl Entries {
 
     /// Prefetches the memory that changes of these keys will access. Otherwise each change would wait for several cache
     /// misses in sequence; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
-    /// compiler from removing the reads. `prefetch_related` prefetches other memory that changing an entry accesses.
+    /// compiler from removing the reads. `prefetch_related` reads any other memory that a change of the entry needs.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetch_related: impl Fn(&Entry) -> u32) {
         let mut hashes = [0; PREFETCH_MAX];
         let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();
         let hashes = hashes[..count].iter();
-        let hints = hashes.clone().filter_map(|hash| self.hints.get(self.bucket(*hash)));
-        hint::black_box(hints.fold(0, |sink, hints| sink ^ hints[0].slot));
+        let buckets = hashes.clone().filter_map(|hash| self.hints.get(self.bucket(*hash)));
+        hint::black_box(buckets.fold(0, |sink, bucket| sink ^ bucket[0].slot));
         let entries = hashes.filter_map(|hash| Some(&self.get_slot(self.candidate_slots(*hash).next()?)?.1));
         hint::black_box(entries.clone().fold(0, |sink, entry| sink ^ entry.hash));
         let first_byte = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
@@ -154,7 +155,7 @@ impl Entries {
         }
     }
 
-    /// The bucket for keys with this hash. It may be out of range if there are no buckets.
+    /// The index of the bucket for keys with this hash. It is out of range if there are no buckets.
     fn bucket(&self, hash: u64) -> usize {
         hash as usize & self.hints.len().wrapping_sub(1)
     }

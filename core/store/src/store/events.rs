@@ -32,8 +32,8 @@ impl Store {
                 (revision, revision_start) = (change.revision, out.len());
             } else if watch.previous && out.len() - revision_start >= bytes_max.max(REPLY_MAX) {
                 if revision_start > start {
-                    // Leave this revision to the next message. A partial revision is sent in a message of its own, so
-                    // that the client need not parse the message.
+                    // Leave this revision to the next message. A partial revision never shares a message with other
+                    // revisions, so that the client need not parse the message to separate them.
                     out.truncate(revision_start);
                     return revision.into();
                 }
@@ -57,7 +57,8 @@ impl Store {
         let deleted = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
         let mut before = change.before.as_ref().filter(|_| watch.previous);
         if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
-            // The same request wrote this entry, so no client has seen it. As in etcd, report the older entry.
+            // The same request wrote this entry, so no client has seen it. As in etcd, report the entry from before
+            // the request.
             let first = self.history.first_after(Revision(change.revision.0 - 1), position);
             before = first.and_then(|first| first.before.as_ref());
         }

@@ -17,17 +17,19 @@ use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Before each batch, expired leases are revoked until this many keys are deleted. The last lease is revoked in full,
-/// even beyond the limit. Leaving the other leases to later batches bounds the latency of a batch.
+/// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one key.
+/// The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches bounds the
+/// latency of a batch.
 const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
 struct Execution<'a> {
     at: &'a ApplyContext<'a>,
-    /// The revision of its changes.
+    /// The revision that the request's changes get.
     revision: Revision,
     /// Number of operations executed so far.
     operation_count: u32,
+    /// Whether [`Operation::AllowRewrites`] has been executed, so that a key may change more than once.
     may_rewrite: bool,
 }
 
@@ -45,7 +47,7 @@ impl Store {
         self.end_changes(start, execution.revision);
     }
 
-    /// Advances the revision if anything has changed since `start`.
+    /// If any key has changed since `start`, advances the store to `revision` and trims the history.
     fn end_changes(&mut self, start: Position, revision: Revision) {
         if self.history.end() != start {
             self.revision = revision;
@@ -174,7 +176,7 @@ impl Store {
         if entry.metadata.modified == modified && !execution.may_rewrite {
             return Err(ExecutionError::DuplicateKey(Box::from(key)));
         }
-        // The same as `replace`, without another search for the key.
+        // The rest does the same as `Store::replace`, without another search for the key.
         let key = stored.clone();
         if let Some(snapshot_progress) = &mut self.snapshot_progress {
             snapshot_progress.entries.keep(&key, || Some(entry.clone()));
@@ -260,7 +262,7 @@ impl Store {
         }
     }
 
-    /// Raises or clears an alarm. Returns `None` if there would be too many alarms.
+    /// Raises or clears an alarm. Returns `None` if raising it would exceed [`ALARMS_MAX`].
     pub(super) fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Option<()> {
         self.alarms.remove(&alarm);
         if is_active {

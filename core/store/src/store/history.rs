@@ -1,9 +1,9 @@
 //! The store's history: all changes since the last compaction, in order.
 //!
 //! A change holds the entry that it replaced, so the history needs memory only for values that are no longer current.
-//! The changes of one key are linked in both directions. Therefore the new entry of a change is held by the key's next
-//! change, or by the store if there is none. A key's entry at an earlier revision is found by going back from the key's
-//! latest change.
+//! The changes of one key are linked in both directions. The entry that a change wrote is held by the key's next
+//! change, or by the store if the key has not changed again. A key's entry at an earlier revision is found by going
+//! back from the key's latest change.
 
 use super::{Entry, key::Key};
 use alloc::{
@@ -19,7 +19,7 @@ const CHUNK_SIZE: u64 = 1 << 7;
 /// Maximum number of retained changes, so that the distance between any two of them fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64;
 /// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
-/// It is also part of the replicated behaviour, because it decides when the history is compacted.
+/// This number is part of the replicated behaviour, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
 /// A `skip` link spans at most this many changes of the same key.
 const SKIP_COUNT_MAX: u32 = 1 << 10;
@@ -83,8 +83,8 @@ struct Chunk {
 /// The retained changes. Invariants:
 ///
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
-/// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights.
-/// - `deleted_keys` holds the deleted keys that still have a retained change, with their latest change's position.
+/// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights (approximate memory use).
+/// - `deleted_keys` holds the deleted keys that still have a retained change, each with the position of its deletion.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// The chunks, starting with chunk number `first_chunk`. A change's index in its chunk is its position modulo
@@ -97,17 +97,17 @@ pub(super) struct History {
     deleted_keys: BTreeMap<Key, Position>,
     bytes: u64,
     fingerprint: u64,
-    /// Changes from here on stay in memory for a snapshot in progress, even if they are compacted.
+    /// Changes from this position on stay in memory for a snapshot in progress, even if they are compacted.
     pinned_from: Option<u64>,
-    /// Changes before this one have been freed.
+    /// Changes before this position have been freed.
     freed_until: u64,
 }
 
 /// The state of a key after a change.
 pub(super) enum StateAfter<'a> {
-    /// The key exists as it is in the store.
+    /// The key has not changed since, so its entry is the one in the store.
     Current,
-    /// The key had this entry.
+    /// The key had this entry, which a later change replaced or deleted.
     Replaced(&'a Entry),
     Absent,
 }
@@ -152,7 +152,7 @@ impl History {
         Position(self.first)
     }
 
-    /// The position of the next change.
+    /// The position that the next change will get.
     pub fn end(&self) -> Position {
         Position(self.end)
     }
@@ -176,7 +176,7 @@ impl History {
         hash_words([self.fingerprint, self.end, self.compacted.0])
     }
 
-    /// A retained change.
+    /// The change at this position, if it is retained.
     pub fn get(&self, position: Position) -> Option<&Change> {
         if position.0 < self.first { None } else { self.in_memory(position) }
     }
@@ -216,7 +216,8 @@ impl History {
         &mut self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
-    /// Prefetches the memory that the next change of a key accesses, given the key's latest change.
+    /// Prefetches the memory that the next change of a key will access. `latest` is the key's latest change. The result
+    /// only serves to keep the compiler from removing the read.
     pub fn prefetch(&self, latest: Position) -> u32 {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
@@ -232,7 +233,7 @@ impl History {
         self.deleted_keys.get(key).and_then(|position| Some(self.get(*position)?.revision))
     }
 
-    /// Adds a change. `before` is the entry that it replaced.
+    /// Adds a change. `before` is the entry that the change replaced or deleted.
     pub fn push(&mut self, revision: Revision, key: Key, before: Option<Entry>, is_deletion: bool) {
         let previous = match &before {
             Some(entry) => entry.change,
@@ -342,7 +343,7 @@ impl History {
         self.compacted = revision;
     }
 
-    /// Forgets the oldest revisions until the history takes at most `bytes` bytes. The latest revision is always kept.
+    /// Forgets the oldest revisions until the history takes at most `bytes` bytes. Revision `latest` is always kept.
     pub fn trim(&mut self, bytes: u64, latest: Revision) {
         while (self.bytes > bytes || self.end - self.first > CHANGES_MAX)
             && let Some(Change { revision, .. }) = self.get(self.first())

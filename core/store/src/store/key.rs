@@ -3,7 +3,7 @@
 //!
 //! Each key has a head of fixed size in the tree node itself, so the search needs no further memory access, and two
 //! heads are compared as three numbers. A key of up to 23 bytes fits into its head. A longer key is also copied to the
-//! heap in full, even for a search. That copy is compared only if the heads are equal.
+//! heap in full, even if it is only searched for. That copy is compared only if the heads are equal.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{cmp::Ordering, fmt};

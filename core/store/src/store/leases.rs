@@ -1,7 +1,7 @@
 //! Leases: each is a time to live for the keys attached to it.
 //!
-//! All times are log time. So replicas agree on when a lease ends, leader elections do not count against a TTL, and a
-//! paused leader expires no leases when it resumes.
+//! All times are log time. So replicas agree on when a lease ends, leader elections do not count against a TTL, and
+//! neither does a pause of the leader: no lease expires because of the pause when the leader resumes.
 
 use super::key::Key;
 use crate::{reply::DELETION_EVENT_BYTES_MAX, watch::deletion_bytes};
@@ -14,7 +14,7 @@ use iosdb_core::{
 
 /// The shortest time to live. A client needs some time to refresh a lease.
 pub const TTL_MIN: Span = Span::millis(100);
-/// The longest time to live, a hundred years. It keeps sums of times within 64 bits.
+/// The longest time to live, a hundred years. This limit keeps sums of times within 64 bits.
 pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
 
 /// Approximate memory use of a lease without keys, in bytes.
@@ -45,7 +45,8 @@ pub(super) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
     by_expiry: BTreeSet<(Time, LeaseId)>,
     fingerprint: u64,
-    /// The next lease id in a restored cluster. In other clusters it is 0, and ids are derived from log positions.
+    /// The next lease id in a restored cluster. In a cluster that was never restored it is 0, and ids are derived from
+    /// log positions.
     pub id_counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
 }
@@ -61,7 +62,7 @@ impl Leases {
         self.fingerprint.wrapping_add(self.id_counter)
     }
 
-    /// Takes the next id from the counter, and skips those that clients have chosen.
+    /// Takes the next id from the counter. Skips ids that are in use, which clients may have chosen themselves.
     pub fn next_from_counter(&mut self) -> LeaseId {
         let lease = (self.id_counter..).map(LeaseId).find(|lease| !self.exists(*lease));
         let lease = lease.expect("there are fewer leases than numbers");
@@ -74,7 +75,7 @@ impl Leases {
         self.by_expiry.first().map(|(end, _)| *end)
     }
 
-    /// The next expired lease.
+    /// The lease that ends first, if it has expired at `log_time`.
     pub fn next_expired(&self, log_time: Time) -> Option<LeaseId> {
         self.by_expiry.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
     }
@@ -124,7 +125,7 @@ impl Leases {
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
-    /// Resets the TTL of a lease. Returns the TTL, or `None` if the lease has expired or does not exist.
+    /// Gives a lease its full TTL again. Returns the TTL, or `None` if the lease has expired or does not exist.
     pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
         let before = self.expiry(lease, log_time)?;
         self.save_for_snapshot(lease);
@@ -166,7 +167,7 @@ impl Leases {
 
     // ---- Snapshots.
 
-    /// Saves a lease's [`Expiry`] for the snapshot in progress, before it changes.
+    /// Saves a lease's [`Expiry`] for the snapshot in progress. Called before the lease changes.
     fn save_for_snapshot(&mut self, lease: LeaseId) {
         if let Some(capture) = &mut self.capture {
             capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));

@@ -58,14 +58,14 @@ impl Default for Limits {
 
 /// Memory overhead of an entry in bytes, in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
-/// Bytes that the store needs to attach a key to its lease.
+/// Additional memory, in bytes, for a key that is attached to a lease.
 const LEASE_ATTACHMENT_BYTES: u64 = 50;
 /// Maximum number of alarms: two kinds for each of 64 members.
 const ALARMS_MAX: usize = 128;
 
 /// The key-value store.
 ///
-/// - `revision` never decreases, and no retained change has a higher one.
+/// - `revision` never decreases, and no change in the history has a higher revision.
 /// - `hash_sum` is the sum of the entries' hashes, and `bytes` is the sum of their weights (approximate memory use).
 /// - A key is attached to a lease in `leases` if and only if its entry refers to that lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -209,7 +209,7 @@ impl Store {
         Some(entry)
     }
 
-    /// Subtracts a replaced or removed entry from all sums, and attaches its key to `lease` instead.
+    /// Subtracts a replaced or removed entry from all sums, and moves its key from that entry's lease to `lease`.
     fn subtract_entry(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.hash_sum = self.hash_sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);

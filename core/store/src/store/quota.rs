@@ -3,12 +3,13 @@
 //! The quota blocks only growth. An operator who cleans up needs locks, and running programs must update their
 //! counters, so three kinds of requests are still admitted:
 //! - those that cause no net growth of the state;
-//! - those that add at most [`SLACK_BYTES`] bytes, which is less than any new key;
-//! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
-//!   not depend on the rest of the state, because writes that were admitted together may far exceed the quota.
+//! - those that add at most [`SLACK_BYTES`] bytes, which is less than any new key takes;
+//! - new leases, and short keys with a lease, while all such leases and keys fit into a separate allowance, the
+//!   reserve. The room in the reserve does not depend on the size of the rest of the state, because writes that were
+//!   admitted together may far exceed the quota.
 //!
-//! A request is checked against the state at admission, but the state may differ when it is executed. So the first
-//! two kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
+//! A request is checked against the state at admission, but may be executed on a different state. So the first two
+//! kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
 //! transaction is counted, and space freed by deletions is not subtracted.
 
 use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
@@ -23,7 +24,7 @@ const SLACK_BYTES: u64 = 64;
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling exceeds the quota by 25%, or by this many bytes (the size of a leader's queue) if that is more.
+/// The ceiling exceeds the quota by 25%, and by at least this many bytes, which is the size of a leader's queue.
 const HEADROOM_BYTES_MIN: u64 = 64 << 20;
 /// At most this many keys of a deletion count as freed space. This keeps the admission check fast.
 const DELETED_KEYS_MAX: usize = 128;
@@ -52,7 +53,7 @@ impl Store {
         if added_bytes > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }
 
-    /// Bytes of all leases and of their short keys.
+    /// Bytes of the reserve that are in use: all leases, and the short keys that have a lease.
     fn reserve_used(&self) -> u64 {
         self.leases.bytes() + self.reserved_bytes
     }

@@ -9,14 +9,14 @@ use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
 
-/// Maximum number of keys that one range visits. This keeps other requests from waiting behind a long read. A reply
-/// that hits the limit includes the key at which to continue.
+/// Maximum number of keys that one range visits, unless it only counts or must be sorted. This keeps other requests
+/// from waiting behind a long read. A reply that hits the limit includes the key at which to continue.
 pub const VISITED_MAX: usize = 10_000;
 
 /// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pagination {
-    /// The client requests the next page.
+    /// The result may be partial: the client then requests the next page.
     Allowed,
     /// The result must be complete: the request writes, so the client cannot read a further page in the same state.
     Forbidden,
@@ -65,7 +65,7 @@ impl Store {
         }
     }
 
-    /// Whether all these conditions hold in the state from before the current request.
+    /// Whether all these conditions hold in the state as it was before the current request.
     pub(super) fn all_hold(
         &self,
         compares: List<'_, Compare<'_>>,
@@ -222,7 +222,7 @@ fn compare_by(by: SortBy, (one_key, one): &(&Key, &Entry), (other_key, other): &
     }
 }
 
-/// Whether a key with these metadata and this value meets a condition.
+/// Whether a key with this metadata and value meets a condition. `value` is `None` for an absent key.
 fn meets_condition(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u8]>) -> bool {
     let order = match compare.target {
         Target::Value(expected) => match value {

@@ -1,4 +1,4 @@
-//! The store's part in a [restore](iosdb_core::backup): it drops its history, and its leases get new ids.
+//! The store's part in a [restore](iosdb_core::backup): the store drops its history and gives its leases new ids.
 
 use super::{Entry, History, Position, Store, leases::Expiry};
 use crate::Metadata;
@@ -13,8 +13,8 @@ impl Store {
         self.leases.ids_from(LeaseId::NONE, self.log_time)
     }
 
-    /// Drops the history, the alarms, and expired or unwanted leases. Returns the larger of the revision and the lease
-    /// id counter.
+    /// Drops the history, the alarms, and the expired leases with their keys. With [`RestoredLeases::Drop`], all leases
+    /// count as expired. Returns the larger of the revision and the lease id counter.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
         // A backup has no history, but its entries still hold history positions. New changes must not reuse them.
         let positions = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);

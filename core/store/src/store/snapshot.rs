@@ -3,11 +3,11 @@
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! lease   01  id  ttl  end                                                                  in the order of ids
-//! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
+//! entry   02  key  created  modified  version  lease  change  value                         in the order of keys
 //! change  03  revision  is_deletion u8  key  existed u8  [previous entry, without its key]        oldest first
 //! ```
-//! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits, keys are length-prefixed, and a value
-//! takes the rest of its part.
+//! The next lease id is 0 unless the cluster was restored. In an entry, `change` is the history position of the change
+//! that wrote it. Numbers have 64 bits, keys are length-prefixed, and a value takes the rest of its part.
 
 use super::{
     Entry, Store,
@@ -33,7 +33,7 @@ const LEASE: u8 = 1;
 const ENTRY: u8 = 2;
 const CHANGE: u8 = 3;
 
-/// Whether a snapshot part has the form of the store's head, which is its first part.
+/// Whether a snapshot part has the form of the head, which is the first part that the store writes.
 pub(crate) fn is_head(part: &[u8]) -> bool {
     let is_long_form = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
     part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
@@ -180,6 +180,7 @@ fn encode_entry(part: &mut Vec<u8>, key: &Key, entry: &Entry) {
     encode_value(part, entry);
 }
 
+/// Encodes all of an entry except its key: the metadata, the history position and the value.
 fn encode_value(part: &mut Vec<u8>, entry: &Entry) {
     entry.metadata.encode(part);
     push_words(part, [entry.change.0]);
@@ -197,6 +198,7 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
     }
 }
 
+/// Decodes what [`encode_value`] wrote.
 fn decode_value(key_hash: u64, part: &mut Cursor<'_>) -> Option<Entry> {
     let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
     let change = Position(part.u64()?);

@@ -18,7 +18,7 @@ mod snapshot;
 const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
                          read-only request sorted by key";
 
-/// A store, and the position of its next request in the log.
+/// A store, the log index of its last request, and the log time for its next one.
 #[derive(Default)]
 pub(super) struct Harness {
     pub store: Store,
@@ -38,7 +38,7 @@ impl Harness {
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
-            // Not compared during a snapshot, which may have saved copies of entries before the rollback.
+            // The stores are not compared during a snapshot, which may have saved entries before the rollback.
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
@@ -210,12 +210,12 @@ fn put_can_keep_value_or_lease_and_return_previous_entry() {
     let lease = LeaseId(7);
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
     let full = Put { key: b"k", value: Some(b"1"), lease: PutLease::To(lease), previous: true };
-    let keep = |value, lease| Operation::Put(Put { value, lease, ..full });
-    harness.check(&[keep(None, PutLease::To(lease))], 1, "refused: \"k\" does not exist");
-    harness.check(&[keep(Some(b"1"), PutLease::Keep)], 1, "refused: \"k\" does not exist");
+    let put_with = |value, lease| Operation::Put(Put { value, lease, ..full });
+    harness.check(&[put_with(None, PutLease::To(lease))], 1, "refused: \"k\" does not exist");
+    harness.check(&[put_with(Some(b"1"), PutLease::Keep)], 1, "refused: \"k\" does not exist");
     harness.check(&[Operation::Put(full)], 2, "ok");
-    harness.check(&[keep(Some(b"2"), PutLease::Keep)], 3, "ok k=1@2.2.1^7");
-    harness.check(&[keep(None, PutLease::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
+    harness.check(&[put_with(Some(b"2"), PutLease::Keep)], 3, "ok k=1@2.2.1^7");
+    harness.check(&[put_with(None, PutLease::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
     harness.check(&[GET], 4, "k=2@2.4.3");
     let delete = Operation::Delete { keys: Keys::ALL, limit: 1, previous: true };
     harness.check(&[put(b"a", b"1")], 5, "ok");
@@ -290,7 +290,7 @@ fn long_range_is_paginated_at_one_revision() {
     for key in &keys {
         harness.run(&[put(key.as_bytes(), &value)]);
     }
-    let mut pages = |range: Range<'_>| {
+    let mut read_pages = |range: Range<'_>| {
         let mut request = encode(&[Operation::Range(range)]).unwrap();
         let (mut pages, mut found) = (0, Vec::new());
         loop {
@@ -309,9 +309,9 @@ fn long_range_is_paginated_at_one_revision() {
             }
         }
     };
-    assert_eq!(pages(Range::new(Keys::ALL)), (4, keys.clone()));
-    let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
-    assert_eq!((count, found.len()), (2, 12), "the limit applies across pages");
+    assert_eq!(read_pages(Range::new(Keys::ALL)), (4, keys.clone()));
+    let (page_count, found) = read_pages(Range { limit: 12, ..Range::new(Keys::ALL) });
+    assert_eq!((page_count, found.len()), (2, 12), "the limit applies across pages");
 
     assert_eq!(show(&harness.run(&[put(b"z", b""), READ_ALL])), TOO_LARGE);
     assert_eq!(harness.store.get(b"z"), None);
@@ -362,7 +362,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
             .run_one(Operation::Compact { revision: Revision(6) })
             .starts_with("refused: that revision is in the future")
     );
-    // A higher revision could overflow the counter, which would stop every replica.
+    // Raising the revision above its limit could overflow the counter, which would stop every replica.
     let raise_to_max = encode_list(&[Operation::RaiseRevision { revision: Revision(u64::MAX) }]);
     assert_eq!(check(&raise_to_max), Err(BadRequest::RevisionTooHigh));
     assert_eq!(show(&harness.run_encoded(&raise_to_max)), "refused: the bytes are not a request of the store");
@@ -415,7 +415,7 @@ fn lease_expires_in_log_time_and_deletes_its_keys() {
 }
 
 #[test]
-fn small_requests_with_too_large_results_are_refused() {
+fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
     let mut harness = Harness::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
@@ -458,13 +458,13 @@ fn the_deletions_of_one_revision_fit_into_one_message() {
     assert_eq!(attached, reply::DELETION_EVENT_BYTES_MAX / 100_053);
     assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "the key is already attached");
     keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
-    let (all, revoke) = (
+    let (delete_all, revoke) = (
         Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
         Operation::Revoke { lease: LeaseId(1) },
     );
-    assert_eq!(show(&harness.run(&[all])), TOO_LARGE);
+    assert_eq!(show(&harness.run(&[delete_all])), TOO_LARGE);
     assert_eq!(show(&harness.run(&[revoke])), "done");
-    assert_eq!(show(&harness.run(&[all])), format!("deleted {}", 200 - attached));
+    assert_eq!(show(&harness.run(&[delete_all])), format!("deleted {}", 200 - attached));
 }
 
 #[test]
@@ -472,8 +472,8 @@ fn mass_lease_expiry_spans_several_batches() {
     let mut harness = Harness::default();
     for lease in 1..=3 {
         harness.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
-        for key in 0..6 {
-            let keys: Vec<String> = (0..1000).map(|index| format!("{lease}/{key}/{index}")).collect();
+        for group in 0..6 {
+            let keys: Vec<String> = (0..1000).map(|index| format!("{lease}/{group}/{index}")).collect();
             let put = |key: &'static str| Put {
                 key: key.as_bytes(),
                 value: Some(b""),
@@ -630,7 +630,7 @@ fn allow_rewrites_permits_several_writes_to_one_key() {
 }
 
 #[test]
-fn a_deletion_may_end_before_a_key_that_its_request_has_written() {
+fn a_limited_deletion_succeeds_if_it_stops_short_of_a_key_that_its_request_has_written() {
     let mut harness = Harness::default();
     harness.run(&[put(b"a", b"1")]);
     harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::ALL, limit: 1, previous: false }]);

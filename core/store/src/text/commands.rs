@@ -78,7 +78,7 @@ fn canonical_name(name: &[u8]) -> &[u8] {
     all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
 }
 
-/// The options of a command, with their defaults.
+/// The options of a command. Those that were not given have their default values.
 struct Options {
     /// Whether the key stands for all keys that begin with it.
     is_prefix: bool,
@@ -159,7 +159,7 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
     };
     let name = canonical_name(&name.bytes);
     let (options, arguments) = Options::parse(name, arguments)?;
-    let Options { is_prefix, at, limit, part, lease: attach, is_sequential } = options;
+    let Options { is_prefix, at, limit, part, lease: put_lease, is_sequential } = options;
     let mut end = Vec::new();
     let mut push = |operation: Operation<'_>| operation.encode(request);
     match (name, &arguments[..], is_prefix) {
@@ -178,12 +178,12 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
             push(Operation::Range(Range { at, part: Part::Count, ..Range::new(keys) }));
         }
         (b"exists", &[key], false) => push(Operation::count(Keys::One(key))),
-        (b"update" | b"put", &[prefix, value], false) if is_sequential => match attach {
+        (b"update" | b"put", &[prefix, value], false) if is_sequential => match put_lease {
             PutLease::To(lease) => push(Operation::PutSequential { prefix, value, lease }),
             PutLease::Keep => return Err(InvalidCommand("a new key has no lease to keep".to_string())),
         },
         (b"update" | b"put", &[key, value], false) => {
-            push(Operation::Put(Put { key, value: Some(value), lease: attach, previous: false }));
+            push(Operation::Put(Put { key, value: Some(value), lease: put_lease, previous: false }));
         }
         (b"delete", &[key], false) => push(Operation::Delete { keys: Keys::One(key), limit, previous: false }),
         (b"delete", &[] | &[b""], true) => {
@@ -234,7 +234,7 @@ pub(super) fn number<T: FromStr>(word: &[u8]) -> Result<T, InvalidCommand> {
     parse(word, "not a whole number, or too large")
 }
 
-/// Parses the id of a lease, as `lease grant` returns it.
+/// Parses the id of a lease, in the form in which `lease grant` returns it.
 pub(super) fn lease(word: &[u8]) -> Result<LeaseId, InvalidCommand> {
     parse(word, "not the id of a lease")
 }
@@ -245,6 +245,7 @@ fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
 }
 
 /// The error for a command that cannot be parsed, with a hint on how to fix it.
+/// `given` is the number of arguments that the command was given.
 fn usage_error(name: &str, given: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();

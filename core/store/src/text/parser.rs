@@ -20,15 +20,15 @@ use iosdb_core::Revision;
 const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
 const RELATIONS: [(&str, Relation); 4] =
     [("=", Relation::Equal), ("!=", Relation::NotEqual), ("<", Relation::Less), (">", Relation::Greater)];
-/// An error message quotes at most this many characters of an unexpected word.
-const QUOTED_CHARS_MAX: usize = 40;
+/// An error message shows at most this many characters of an unexpected word.
+const SHOWN_CHARS_MAX: usize = 40;
 
 /// A line, and the part of it that is not parsed yet.
 pub(super) struct Parser<'l> {
     line: &'l str,
     /// The unparsed rest of the line. It never begins with a space.
     rest: &'l str,
-    /// The transaction nesting depth of the next command.
+    /// The number of transactions that enclose the next command.
     depth: usize,
 }
 
@@ -73,7 +73,7 @@ impl<'l> Parser<'l> {
         self.line[..self.line.len() - self.rest.len()].chars().count() + 1
     }
 
-    /// Parses commands up to the end of the line, or of the enclosing branch.
+    /// Parses commands up to the end of the line or the end of the enclosing branch.
     fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
             let terminator = self.command(request)?;
@@ -203,7 +203,7 @@ impl<'l> Parser<'l> {
         Ok(())
     }
 
-    /// Parses a key in parentheses, up to the closing parenthesis.
+    /// Parses the key of a condition. Consumes neither of the parentheses around it.
     fn key(&mut self) -> Result<Cow<'l, str>, InvalidCommand> {
         if self.rest.starts_with(['"', '\'']) {
             let (key, rest) = quoted_text(self.rest)?;
@@ -246,7 +246,7 @@ impl<'l> Parser<'l> {
 
     fn unexpected(&self, expected: &str) -> InvalidCommand {
         let word = self.rest.split(' ').next().unwrap_or_default();
-        let found: String = word.chars().take(QUOTED_CHARS_MAX).collect();
+        let found: String = word.chars().take(SHOWN_CHARS_MAX).collect();
         let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
         error_at(self.position(), format!("expected {expected}, {why}"))
     }
@@ -276,8 +276,8 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     }
 }
 
-/// Parses an unquoted word at the start of `rest`. Returns the word and the text after it. The word is `None` if it is
-/// only a separator.
+/// Parses an unquoted word at the start of `rest`. Returns the word and the text after it. The word is `None` if
+/// `rest` begins with the semicolon that separates commands.
 fn unquoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
     let word = whole.strip_suffix(';').unwrap_or(whole);

@@ -45,7 +45,7 @@ fn check(dialogue: &[(&str, &str)]) {
 }
 
 #[test]
-fn lines_and_answers() {
+fn basic_commands_give_the_expected_answers() {
     check(&[
         ("print", ""),
         ("count", "0"),
@@ -84,7 +84,7 @@ fn ranges_accept_the_cli_options() {
         ("ls --keys-only a/", "a/1\na/2\n"),
         ("ls --at 2", "a/1, x\na/2, y\nb, z\n"),
         ("get a/1 --at 2; count --at 2; count --prefix a/", "x; 3; 2"),
-        // In quotes, and in commands without such options, these words are data.
+        // The name of an option is data if it is in quotes, or if the command has no such option.
         ("put k '--lease'; put --at --limit; get k; get '--at'", "OK; OK; --lease; --limit"),
         ("put --sequential q/ job; ls q/", "q/00000000000000050001; q/00000000000000050001, job\n"),
         ("delete --prefix a/ --limit 1; ls a/", "1; a/2, y\n"),
@@ -137,7 +137,7 @@ fn conditions_select_the_branch_of_a_transaction() {
         ("if version(a) = 0 then put a 1 else get a", "false; 1"),
         ("if value(a)=1 and created(a) = 2 and modified(a) < 3 and lease(a) = 0 then incr a", "true; 2"),
         ("if value(a) = 'two words' then delete a; delete b", "false"),
-        // A prefix condition must hold for every key with the prefix. If there is no such key, all numbers are 0.
+        // A prefix condition must hold for every key with the prefix. Without such keys, numeric fields count as 0.
         ("put 'b 1' x; put b) y", "OK; OK"),
         ("if version(prefix b) = 1 and version(prefix c) = 0 then count else print", "true; 3"),
         ("if value('b 1') = x and value(\"b)\") != x then get a", "true; 2"),
@@ -214,7 +214,7 @@ fn unquoted_words_are_literal() {
     ]);
 }
 
-/// Invalid lines, and a part of the expected error message.
+/// Each invalid line is listed with a part of its expected error message.
 #[test]
 fn typing_errors_do_not_become_data() {
     let mut terminal = Terminal::default();
@@ -285,7 +285,7 @@ fn pre_split_words_need_no_quotes() {
 }
 
 #[test]
-fn line_is_read_only_if_all_commands_are() {
+fn line_is_a_read_unless_one_of_its_commands_writes() {
     for (line, access) in [
         ("get a", Access::Read),
         ("exists a; count; print; ls a", Access::Read),
@@ -346,7 +346,7 @@ fn truncated_results_are_errors() {
 }
 
 #[test]
-fn line_ends_are_ignored() {
+fn trailing_line_break_is_ignored() {
     for end in ["\n", "\r\n", "\r"] {
         assert_eq!(parse_line(&format!("count{end}")), parse_words(&[b"count"]), "{end:?}");
     }

@@ -39,8 +39,8 @@ impl Election {
         lock.acquire().await.map(Leadership)
     }
 
-    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails like
-    /// [`Election::campaign`].
+    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails, as
+    /// [`Election::campaign`] does.
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
         let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
@@ -110,8 +110,8 @@ impl Lease {
     }
 }
 
-/// A `Stream` of the successive leaders of an election. It yields `None` whenever there is no leader. A slow reader
-/// gets only the latest leader.
+/// A `Stream` of the successive leaders of an election. Its item is `Ok(None)` whenever there is no leader. A slow
+/// reader gets only the latest leader.
 #[derive(Debug)]
 pub struct Leaders {
     recipe: RunningRecipe,
@@ -129,9 +129,9 @@ impl Leaders {
             return Poll::Ready(None);
         }
         let take = |progress: &mut Progress| progress.leader.take().map(Ok).or_else(|| progress.error().map(Err));
-        let leader = ready!(self.recipe.progress.poll(context, take)).unwrap_or(Err(StoreError::CLOSED));
-        self.has_ended = leader.is_err();
-        Poll::Ready(Some(leader))
+        let item = ready!(self.recipe.progress.poll(context, take)).unwrap_or(Err(StoreError::CLOSED));
+        self.has_ended = item.is_err();
+        Poll::Ready(Some(item))
     }
 }
 

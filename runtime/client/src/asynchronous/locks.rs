@@ -40,7 +40,7 @@ impl Lock {
     }
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
+    /// cluster's answer is still limited by the store's timeout, not by `limit`. The default is to wait forever.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self { wait_timeout: limit.into(), ..self }
     }
@@ -75,13 +75,13 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// A condition that holds only while this lock is held. Add it to transactions that must take effect only under the
-    /// lock.
+    /// A condition that is true only while this lock is held. Add it to transactions that must take effect only under
+    /// the lock.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
 
-    /// Releases the lock, and waits until the next client can get it. Returns whether it was still held.
+    /// Releases the lock, and waits until the next client can get it. Returns whether the lock was still held.
     pub async fn release(self) -> bool {
         self.lease.release().await
     }
@@ -151,7 +151,7 @@ impl Lease {
         self.recipe.progress.wait(|progress| progress.holding.is_none().then_some(())).await;
     }
 
-    /// Revokes the lease and waits until its keys are deleted. Returns whether it was still held.
+    /// Revokes the lease and waits until its keys are deleted. Returns whether the lease was still held.
     pub async fn release(self) -> bool {
         let was_held = self.is_held();
         self.recipe.input(RecipeInput::Release);
@@ -160,8 +160,8 @@ impl Lease {
     }
 }
 
-/// A claim that gives up at `wait_deadline`, but only once the cluster has answered that other clients are ahead in the
-/// queue. So a timeout of zero still acquires a free lock.
+/// A claim that gives up at `wait_deadline`, but not before the cluster has answered that other clients are ahead in
+/// the queue. So a timeout of zero still acquires a free lock.
 struct ClaimWithDeadline {
     claim: Claim,
     wait_deadline: Time,
@@ -259,10 +259,10 @@ pub(super) struct Progress {
     /// The value of the claim's key, and the revision of the last proclamation that changed it.
     pub value: Bytes,
     pub proclaimed_revision: Option<Revision>,
-    /// The proclamation in progress. It stays here if its future is dropped, so that a later proclamation does not get
-    /// its result.
+    /// The proclamation in progress. It stays here even if its future is dropped, so that its result is not mistaken
+    /// for that of a later proclamation.
     pub proclamation: Option<Proclamation>,
-    /// The most recently reported leader, until the observer's stream takes it.
+    /// The latest report of a leader, until the observer's stream takes it. `Some(None)` reports that nobody leads.
     pub leader: Option<Option<Leader>>,
     end: Option<End>,
 }

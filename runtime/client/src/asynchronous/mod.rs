@@ -31,7 +31,7 @@
 //! | [`Watch::next`], [`Leaders::next`] | none: the next call returns the item |
 //! | `release`, `resign`, [`Store::close`] | it completes in the background |
 //!
-//! Other calls are not affected.
+//! Dropping a future does not affect other calls.
 
 mod elections;
 mod locks;

@@ -144,7 +144,7 @@ impl Store {
         self.watch_from(prefix, current.next())
     }
 
-    /// Watches the keys that begin with `prefix`, starting with the changes of this revision.
+    /// Watches the keys that begin with `prefix`, starting with the changes made at `revision`.
     pub fn watch_from(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Result<Watch, StoreError> {
         let request = store::Watch::new(Keys::with_prefix(prefix.as_ref(), b"", &mut Vec::new())).to_bytes();
         Watch::start(self.worker.clone(), request, revision)
@@ -199,7 +199,7 @@ impl Store {
         self.semaphore(name, 1)
     }
 
-    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must use the same number.
+    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must pass the same `permits`.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
         Lock::new(self.clone(), Target::semaphore(name.as_ref().to_vec(), permits))
     }
@@ -219,8 +219,9 @@ impl Store {
         self.worker.run_recipe(make, on_report).map(drop)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait
-    /// forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. In that case, watches and
+    /// locks wait forever for their original cluster. So if this returns `true` and a read then fails, create a new
+    /// store.
     pub fn seems_replaced(&self) -> bool {
         self.worker.seems_replaced()
     }

@@ -20,15 +20,15 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// A watch yields to the scheduler after this many changes, so that a reader with a backlog does not starve others.
+/// A watch yields to the scheduler after this many changes, so that a reader with a backlog starves no other task.
 const CHANGES_PER_YIELD: u32 = 128;
 
 /// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.
 /// Dropping the stream ends the watch.
 ///
-/// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The stream ends after an
-/// error: the store was closed, or the next change is compacted. After a compaction, start a new watch and read the
-/// keys again.
+/// The cluster sends at most 1 MiB ahead of the reader, or the changes of one revision if they are larger. The stream
+/// ends after an error: the store was closed, or compaction has discarded the next change. In the latter case, start a
+/// new watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch {
     worker: Arc<Worker>,

@@ -18,7 +18,7 @@ impl Lock {
     }
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
+    /// cluster's answer is still limited by the store's timeout, not by `limit`. The default is to wait forever.
     pub fn wait_timeout(self, limit: Duration) -> Self {
         Self(self.0.wait_timeout(limit))
     }
@@ -52,13 +52,13 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// A condition that holds only while this lock is held. Add it to transactions that must take effect only under the
-    /// lock.
+    /// A condition that is true only while this lock is held. Add it to transactions that must take effect only under
+    /// the lock.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
 
-    /// Releases the lock, and waits until the next client can get it. Returns whether it was still held.
+    /// Releases the lock, and waits until the next client can get it. Returns whether the lock was still held.
     pub fn release(self) -> bool {
         self.lease.release()
     }
@@ -98,7 +98,7 @@ impl Lease {
         block_on(self.0.wait_until_lost());
     }
 
-    /// Revokes the lease and waits until its keys are deleted. Returns whether it was still held.
+    /// Revokes the lease and waits until its keys are deleted. Returns whether the lease was still held.
     pub fn release(self) -> bool {
         block_on(self.0.release())
     }
@@ -125,8 +125,8 @@ impl Election {
         block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
     }
 
-    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails like
-    /// [`Election::campaign`].
+    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails, as
+    /// [`Election::campaign`] does.
     pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
         block_on(self.0.leader())
     }
@@ -163,8 +163,8 @@ impl Deref for Leadership {
     }
 }
 
-/// An iterator over the successive leaders of an election. It yields `None` whenever there is no leader. `next` waits
-/// until the leader or its value changes. A slow reader gets only the latest leader.
+/// An iterator over the successive leaders of an election. Its item is `Ok(None)` whenever there is no leader. `next`
+/// waits until the leader or its value changes. A slow reader gets only the latest leader.
 #[derive(Debug)]
 pub struct Leaders(asynchronous::Leaders);
 

@@ -167,8 +167,8 @@ impl Store {
         self.0.run_recipe(make, on_report)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait
-    /// forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. In that case, watches and locks
+    /// wait forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
     pub fn seems_replaced(&self) -> bool {
         self.0.seems_replaced()
     }
@@ -224,8 +224,8 @@ impl Range {
 /// `next` waits for the next change. Dropping the iterator ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The iterator ends after an
-/// error: the store was closed, or the next change is compacted. After a compaction, start a new watch and read the
-/// keys again.
+/// error, which means that the store was closed or that the next change is compacted. After a compaction, start a new
+/// watch and read the keys again.
 #[derive(Debug)]
 pub struct Watch(asynchronous::Watch);
 

@@ -18,7 +18,7 @@ use std::{
     net::TcpStream,
 };
 
-/// How long to wait for a node to report its cluster.
+/// How long [`find_cluster`] waits for each node to report its cluster.
 const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
 
 /// The prefix of the errors reported when a port answers but is not a member's client port.
@@ -127,9 +127,9 @@ impl DirectConnection {
     pub fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
-        let request = encoder.encode(&request).map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
-        let answer = self.socket.write_all(&request.concat());
-        let answer = answer.and_then(|()| read_response(&mut self.socket, &mut self.clock, self.deadline));
+        let frame = encoder.encode(&request).map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
+        let sent = self.socket.write_all(&frame.concat());
+        let answer = sent.and_then(|()| read_response(&mut self.socket, &mut self.clock, self.deadline));
         answer.map_err(AskError::NoAnswer)
     }
 }
@@ -145,8 +145,8 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
     let addresses = address.find(until(clock.now(), deadline))?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for (addresses_left, candidate) in (1..=addresses.len() as u32).rev().zip(&addresses) {
-        // Every address gets an equal share of the time. The system would reject a timeout of zero with a misleading
-        // error.
+        // Every address gets an equal share of the time. A share of zero is handled here, because `connect_timeout`
+        // rejects it with a misleading error.
         let share = until(clock.now(), deadline) / addresses_left;
         result = if share.is_zero() {
             Err(io::ErrorKind::TimedOut.into())

@@ -9,8 +9,8 @@
 //!   connection a  connection b   TCP connections; lane i uses those in group (i mod `connections`)
 //! ```
 //! Each lane works as if it had its own connections. Three rules ensure that:
-//! - *A lane is attached to a connection at most once.* After a lane has left a connection, it gets no more messages
-//!   from it. So each message belongs to the lane's current attempt, as the client in `core/` requires.
+//! - *A lane never rejoins a connection.* After a lane has left a connection, the lane gets no more messages
+//!   from there. So each message belongs to the lane's current attempt, as the client in `core/` requires.
 //! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
 //!   may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
@@ -113,7 +113,7 @@ pub struct Completion {
 /// Changes of watched keys, or the end of a watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEvent {
-    /// Events, in order. All events of one revision are in one report.
+    /// A report of the service's events, in order. All events of one revision are in one report.
     Events {
         watch: WatchId,
         /// Every event before this revision has been reported.
@@ -147,6 +147,7 @@ pub struct Driver {
     connections_to_flush: Vec<u64>,
     /// No lane has a deadline before this time.
     wake_at: Time,
+    /// Number of groups into which the lanes are divided: [`DriverOptions::connections`].
     connections_max: usize,
     next_operation: u64,
     next_lane: usize,
@@ -164,7 +165,7 @@ pub struct Driver {
     attempt_counts: BTreeMap<OperationId, u32>,
     read_buffer: ReadBuffer,
     io_batch: IoBatch,
-    /// The error of the last connection attempt to each address.
+    /// For each address, why its last connection or connection attempt failed. A new connection removes the entry.
     connection_errors: BTreeMap<String, String>,
     /// The addresses that were passed to [`Driver::new`].
     initial_addresses: Vec<String>,
@@ -288,7 +289,7 @@ impl Driver {
         }
     }
 
-    /// The operations finished since the last call.
+    /// Takes the operations that have finished since this method was last called.
     pub fn completions(&mut self) -> vec::Drain<'_, Completion> {
         self.completions.drain(..)
     }
@@ -321,8 +322,8 @@ impl Driver {
         (watch.0 % self.lanes.len() as u64) as usize
     }
 
-    /// Sends the submitted requests, waits for an event until `limit` at the latest, and handles it. The call can
-    /// return before `limit` although no operation has finished.
+    /// Sends the submitted requests, waits for I/O or a timer until `limit` at the latest, and handles what has
+    /// happened. This method can return before `limit` although no operation has finished.
     pub fn turn(&mut self, limit: Option<Time>) -> io::Result<()> {
         let result_count = |driver: &Self| driver.completions.len() + driver.watch_events.len();
         let before = result_count(self);
@@ -411,8 +412,8 @@ impl Driver {
         }
     }
 
-    /// Wakes the lanes whose deadline has passed. Checking all lanes in every iteration would cost too much. So a step
-    /// only moves `wake_at` earlier, and this function recomputes it.
+    /// Wakes the lanes whose deadline has passed. Checking all lanes in every turn would cost too much. So
+    /// [`Driver::step`] only moves `wake_at` earlier, and this function recomputes it once that time has come.
     fn wake_due_lanes(&mut self) {
         let now = self.clock.now();
         if now < self.wake_at {
@@ -495,7 +496,7 @@ impl Driver {
 
     /// Attaches a lane to an existing connection, or opens a new one. A lane never rejoins a connection it has left.
     fn attach(&mut self, lane: usize, endpoint: EndpointId) {
-        if self.try_join(lane, endpoint) {
+        if self.try_attach_existing(lane, endpoint) {
             return;
         }
         match Address::from(self.lanes[lane].addresses[endpoint.0].as_str()) {
@@ -508,8 +509,8 @@ impl Driver {
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, mut found)) = self.resolver.next_result() {
             if let Ok(addresses) = &mut found {
-                // An unresponsive address uses up a whole attempt. Starting at a random address avoids always waiting
-                // for the same one.
+                // An unresponsive address uses up a whole attempt. Start at a random address, so that the same one does
+                // not block every attempt.
                 let first = random().map_or(0, |random| random as usize % addresses.len());
                 addresses.rotate_left(first);
             }
@@ -517,7 +518,7 @@ impl Driver {
                 match &found {
                     // The member's address has changed during the lookup.
                     _ if self.lanes[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
-                    Ok(_) if self.try_join(lane, endpoint) => {}
+                    Ok(_) if self.try_attach_existing(lane, endpoint) => {}
                     Ok(addresses) => self.open_connection(lane, endpoint, addresses.clone()),
                     Err(error) => self.fail_to_attach(lane, endpoint, error),
                 }
@@ -525,7 +526,8 @@ impl Driver {
         }
     }
 
-    fn try_join(&mut self, lane: usize, endpoint: EndpointId) -> bool {
+    /// Attaches a lane to an existing connection that accepts it. Returns false if there is none.
+    fn try_attach_existing(&mut self, lane: usize, endpoint: EndpointId) -> bool {
         let (group, address) = (lane % self.connections_max, &self.lanes[lane].addresses[endpoint.0]);
         let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
         let Some((key, connection)) = self.connections.iter_mut().find(fits) else { return false };
@@ -538,15 +540,15 @@ impl Driver {
     }
 
     fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
-        let (mut others, key) = (addresses.into_iter(), self.connections.next_key());
-        let stream = match self.connect(key, &mut others) {
+        let (mut untried, key) = (addresses.into_iter(), self.connections.next_key());
+        let stream = match self.connect(key, &mut untried) {
             Ok(stream) => stream,
             Err(error) => return self.fail_to_attach(lane, endpoint, &error),
         };
         let Lane { addresses, connection_keys, .. } = &mut self.lanes[lane];
         connection_keys[endpoint.0] = Some(key);
         let (address, group) = (addresses[endpoint.0].clone(), lane % self.connections_max);
-        self.connections.insert(SharedConnection::new(stream, address, others, group, (lane, endpoint)));
+        self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
     }
 
     /// Starts a non-blocking connect to the first address. If that fails at once, tries the next one.
@@ -640,11 +642,11 @@ impl Driver {
     /// After a failed attempt, connects to the next address that the host name resolved to.
     fn try_next_address(&mut self, key: u64, error: io::Error) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let mut others = std::mem::take(&mut connection.untried_addresses);
-        match self.connect(key, &mut others) {
+        let mut untried = std::mem::take(&mut connection.untried_addresses);
+        match self.connect(key, &mut untried) {
             Ok(stream) => {
                 let connection = self.connections.get_mut(key).expect("the connection was just looked up");
-                (connection.stream, connection.untried_addresses) = (stream, others);
+                (connection.stream, connection.untried_addresses) = (stream, untried);
             }
             Err(_) => self.on_disconnect(key, &StreamError::Pipe(PipeError::Io(error))),
         }

@@ -2,8 +2,8 @@
 //! requests independently of the other lanes.
 //!
 //! A request with tag `t` is sent with tag `t * lane_count + lane`, and the response gets its original tag back. A
-//! response to a write goes to the lane that last wrote in its session. An invalid response from a node may reach any
-//! lane or none; lanes ignore responses that they do not expect.
+//! response to a write goes to the lane that last sent a write with the response's session. An invalid response from
+//! a node may reach any lane or none; lanes ignore responses that they do not expect.
 
 use iosdb_core::{
     SessionId,

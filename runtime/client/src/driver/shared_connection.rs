@@ -15,11 +15,12 @@ pub(super) struct SharedConnection {
     pub(super) address: String,
     /// The resolved addresses of the host that have not been tried yet.
     pub(super) untried_addresses: vec::IntoIter<SocketAddr>,
+    /// Only the lanes of this group may share the connection.
     group: usize,
     pub(super) is_established: bool,
-    /// Whether the connection is listed in `Driver::ready`.
+    /// Whether the connection is listed in `Driver::ready_connections`.
     pub(super) is_ready: bool,
-    /// Whether the connection is listed in `Driver::unsent`.
+    /// Whether the connection is listed in `Driver::connections_to_flush`.
     pub(super) has_unsent: bool,
     /// When the lanes were last notified that data is arriving.
     pub(super) last_notified_at: Time,

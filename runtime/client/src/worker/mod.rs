@@ -65,6 +65,7 @@ struct Queue {
     close_deadline: Option<Time>,
     /// The thread was woken and has not looked at the queue yet.
     is_notified: bool,
+    /// The thread's event loop has ended.
     has_stopped: bool,
 }
 
@@ -112,7 +113,7 @@ impl Worker {
         monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Starts a watch. At most [`ClientOptions::watch_credit`] bytes of events are buffered until
+    /// Starts a watch. It pauses after [`ClientOptions::watch_credit`] bytes of events, until
     /// [`Worker::return_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), StoreError> {
         let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
@@ -214,7 +215,7 @@ impl Shared {
     }
 }
 
-/// Withdraws the call of a dropped future, unless the thread has taken it.
+/// Withdraws the call of a dropped future, unless the thread has already taken the call from the queue.
 struct QueuedCall<'a> {
     shared: &'a Shared,
     key: (Time, TaskId),

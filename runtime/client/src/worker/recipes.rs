@@ -19,6 +19,7 @@ struct ActiveRecipe {
     watch: Option<WatchId>,
     /// The deadline that is listed in [`Recipes::deadlines`].
     deadline: Option<Time>,
+    /// The recipe has reported [`Report::Ended`]. It keeps running until it outputs [`RecipeOutput::Finished`].
     has_ended: bool,
 }
 

@@ -156,7 +156,7 @@ impl Call {
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Counts `bytes` toward this call's memory until [`Call::release_memory`]. They are buffered for a later message.
+    /// Counts `bytes`, which the call buffers for a later message, toward its memory until [`Call::release_memory`].
     pub fn charge_memory(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

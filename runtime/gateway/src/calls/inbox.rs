@@ -1,4 +1,4 @@
-//! The inbox of a call: everything that has arrived for it, and the memory that it holds.
+//! The inbox of a call: everything that has arrived for the call, and the memory that the call holds.
 
 use crate::ids::RequestId;
 use bytes::Bytes;
@@ -131,7 +131,7 @@ impl Inbox {
         Some(message)
     }
 
-    /// Whether the client sends faster than the call can handle its messages.
+    /// Whether the client sends messages faster than the call can handle them.
     pub fn is_overflowing(&self) -> bool {
         self.message_bytes > MESSAGE_BYTES_MAX
     }

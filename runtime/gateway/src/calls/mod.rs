@@ -39,7 +39,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// How long a member may be without a leader before it ends the streams that require one.
+/// How long a member may be without a leader before it ends the streaming calls that require a leader.
 const NO_LEADER_TIMEOUT: Span = Span::secs(3);
 
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
@@ -115,8 +115,8 @@ impl Calls {
     }
 
     /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] without
-    /// a leader, it ends the streams that require one. Other calls continue: they might have written something, and the
-    /// error `no leader` would tell the client that nothing was written.
+    /// a leader, it ends the streaming calls that require a leader. Other calls continue: they might have written
+    /// something, and ending them with the error `no leader` would tell the client that nothing was written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
         let mut shared = self.shared.borrow_mut();
@@ -202,7 +202,7 @@ impl Calls {
         }
     }
 
-    /// Cancels a call on behalf of its client.
+    /// Drops a call and ends its watches, without reporting a result to its client.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.remove(&call) else { return };
         self.leader_required_count -= usize::from(task.needs_leader);

@@ -75,7 +75,7 @@ impl Call {
         Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
 
-    /// Executes a store request. An error means that it was not sent.
+    /// Executes a store request and returns its outcome. An error means that the request was not sent.
     pub async fn submit(
         &self,
         execution_mode: ExecutionMode,
@@ -145,7 +145,7 @@ impl Call {
         watch
     }
 
-    /// Lets the member send more events, and asks for the progress of a watch.
+    /// Lets the member send `credit` more bytes of a watch's events, and asks for the progress of that watch.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
         self.shared.borrow_mut().sessions.send(ClientRequest::new(watch.0, Body::WatchCredit { credit }));
     }

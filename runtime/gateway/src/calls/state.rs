@@ -16,7 +16,7 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Calls that need a leader check for one at this interval.
+/// How often to check that the member has a leader, while a call depends on that.
 pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
 
 /// An output that the calls pass to the gateway.

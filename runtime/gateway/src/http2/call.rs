@@ -16,13 +16,13 @@ use std::{
 };
 
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
-/// Messages up to this size are sent together with their prefix.
+/// A message of up to this many bytes is copied into one buffer with its gRPC prefix.
 const COALESCE_MAX: usize = 4 << 10;
 /// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
 const GZIP_SETUP_COST: usize = 16 << 10;
 
-/// Whether a request is a gRPC call. Only these may get a gRPC response: it has the status 200 even on failure, which
-/// other HTTP clients would mistake for success.
+/// Whether a request is a gRPC call. Other requests must not get a gRPC response: it has the status 200 even on
+/// failure, which their clients would mistake for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request
         .headers()
@@ -78,7 +78,8 @@ impl Stream {
         }
     }
 
-    /// Takes the messages that have arrived. `has_resets` means that the client has cancelled some of its calls.
+    /// Takes the messages that have arrived. `has_resets` means that the client has reset some stream of the
+    /// connection, possibly this one.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
         if self.body.is_none() && has_resets && self.is_reset(context) {
             self.cancel(stream, error::CANCELLED, events);
@@ -121,12 +122,12 @@ impl Stream {
     /// of this work, measured in bytes.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
         let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
-        let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());
-        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], MESSAGE_MAX, &mut plain);
-        let work = GZIP_SETUP_COST + length + plain.len();
+        let (compressed, mut decompressed) = (self.buffer.split_to(length), Vec::new());
+        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], MESSAGE_MAX, &mut decompressed);
+        let cost = GZIP_SETUP_COST + length + decompressed.len();
         let result = result.and_then(|()| {
             self.has_received_message = true;
-            events.push(Event::Message { stream, message: plain.into() });
+            events.push(Event::Message { stream, message: decompressed.into() });
             self.extract_buffered_messages(stream, events)
         });
         match result {
@@ -134,7 +135,7 @@ impl Stream {
             Ok(()) if self.body.is_none() => self.end_messages(stream, events),
             Ok(()) => {}
         }
-        work
+        cost
     }
 
     /// Ends the call with an error, and discards its buffers.
@@ -184,7 +185,7 @@ impl Stream {
         events.push(Event::Message { stream, message });
     }
 
-    /// Whether the call is blocked on its client, which must read a part of the reply or complete a message.
+    /// Whether the call is blocked on its client, which has yet to read a part of the reply or finish a message.
     pub fn waits_for_client(&self) -> bool {
         let is_incomplete = !self.has_received_message || !self.buffer.is_empty();
         !self.unsent_parts.is_empty() || (self.body.is_some() && is_incomplete)
@@ -219,7 +220,7 @@ impl Stream {
             let reply = match &mut self.reply {
                 Some(reply) => reply,
                 reply => match self.responder.send_response(response_head(), false) {
-                    Ok(stream) => reply.insert(stream),
+                    Ok(send_stream) => reply.insert(send_stream),
                     // The client has cancelled the call. `receive` reports that.
                     Err(_) => return 0,
                 },
@@ -269,6 +270,7 @@ fn response_head() -> Response<()> {
     response
 }
 
+/// The length of the first message with its prefix; `None` until the prefix is complete.
 fn message_length(data: &[u8]) -> Result<Option<usize>, Error> {
     grpc::message_length(data, MESSAGE_MAX)
 }

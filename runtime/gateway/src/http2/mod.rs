@@ -40,7 +40,7 @@ use std::{
 /// Maximum number of concurrent streams on one connection. Clients queue further calls.
 const STREAMS_MAX: u32 = 2048;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// The memory overhead of a stream in bytes: its state here and in `h2`, and its call.
+/// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
 const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -64,12 +64,13 @@ pub(crate) struct Http2Connection {
     allowed_hosts: Rc<AllowedHosts>,
     body_max: usize,
     calls: BTreeMap<u32, call::Stream>,
+    /// The streams whose requests are not gRPC, by stream number.
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that may still wait inside `h2`.
     h2_buffered_bytes: usize,
-    /// The client has reset streams. `h2` reports that only when each stream is polled.
+    /// The client has reset some streams. `h2` does not list them, so each stream must be polled to find them.
     has_resets: bool,
-    /// Time of the last progress: a call, a message or a part of a reply.
+    /// Time of the last progress: a call began, a message arrived, or a part of a reply was sent.
     last_progress_at: Time,
     /// The connection has no call, or has one that is blocked on its client.
     is_idle: bool,
@@ -107,7 +108,7 @@ impl Http2Connection {
         }
     }
 
-    /// Lets `h2` read and write, and accepts calls. Returns whether any call was accepted.
+    /// Lets `h2` read and write, and accepts new streams. Returns whether any stream was accepted.
     fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, CloseReason> {
         let ConnectionPhase::Open(connection) = &mut self.phase else { unreachable!("the handshake is complete") };
         let mut has_accepted = false;
@@ -204,13 +205,13 @@ impl Protocol for Http2Connection {
     }
 
     fn buffered_bytes(&self) -> usize {
-        let streams = self
+        let stream_bytes = self
             .calls
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
         let overhead = (self.calls.len() + self.plain.len()) * STREAM_OVERHEAD_BYTES;
-        self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + streams.sum::<usize>()
+        self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + stream_bytes.sum::<usize>()
     }
 
     fn stop(&mut self) {
@@ -287,7 +288,7 @@ impl Protocol for Http2Connection {
     }
 }
 
-/// Passes `h2` as much of `part` as flow control allows, and leaves the rest. Returns the number of bytes.
+/// Passes `h2` as much of `part` as flow control allows, and leaves the rest. Returns how many bytes it passed.
 fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
     let initial_length = part.len();
     while !part.is_empty() {

@@ -15,7 +15,7 @@ use http::{
 use std::task::{Context, Poll};
 
 /// Up to this many bytes of an oversized body are read and discarded before the request is refused. Responding before
-/// the body is complete resets the stream, and curl then reports the reset instead of the response.
+/// the body is complete would reset the stream, and curl would then report the reset instead of the response.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Stream {
@@ -69,7 +69,7 @@ impl Stream {
         stream
     }
 
-    /// Collects the body. `has_resets` means that the client has cancelled some of its requests.
+    /// Collects the body. `has_resets` means that the client has reset some stream of the connection, maybe this one.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
         while let (Some(body), Some(request)) = (&mut self.body, &mut self.request) {
             match body.poll_data(context) {
@@ -159,7 +159,7 @@ impl Stream {
         sent
     }
 
-    /// Whether the stream is blocked on its client, which must complete the request or read a part of the response.
+    /// Whether the stream is blocked on its client, which has yet to finish the request or read the response.
     pub fn waits_for_client(&self) -> bool {
         self.body.is_some() || !self.exchange.parts.is_empty()
     }

@@ -1,8 +1,8 @@
 //! The method `Maintenance/Alarm`.
 //!
 //! A member reports NOSPACE while it is over its quota or its disk is full. That alarm blocks only writes that add
-//! data, and clears automatically, so disarming it changes nothing. An alarm that an operator activates is replicated,
-//! and stays until it is disarmed, as in etcd.
+//! data, and clears automatically, so deactivating it changes nothing. An alarm that an operator activates is
+//! replicated, and stays until it is deactivated, as in etcd.
 
 use super::{only_result, request};
 use crate::{
@@ -34,18 +34,18 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
         (_, None) => Vec::new(),
         (action, Some(kind)) => {
             let (alarm, is_active) = (Alarm { member: alarm_request.member_id, kind }, action == AlarmAction::Activate);
-            let was_raised = call.with_member(|member| member.usage.alarms.contains(&alarm));
+            let was_active = call.with_member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
             // The answer to a deactivation lists only alarms that were actually cleared.
-            Vec::from_iter((is_active || was_raised).then_some(alarm))
+            Vec::from_iter((is_active || was_active).then_some(alarm))
         }
     };
     let header = call.local_header();
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// Fails if writes would fail. In etcd, listing alarms goes through the log, and `etcdctl endpoint health` relies on
+/// Fails if writes are failing. In etcd, listing alarms goes through the log, and `etcdctl endpoint health` relies on
 /// that. The check refreshes an empty list of leases: a write that changes nothing, is allowed under every alarm, and
 /// does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {

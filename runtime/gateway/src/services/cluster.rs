@@ -30,7 +30,7 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
-/// Promotes the learner with this peer address. If the request has `is_learner` set, nothing changes.
+/// Promotes the learner that has the request's peer address. If the request has `is_learner` set, nothing changes.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
     let has_address = |(_, disk): &(&NodeId, &RosterDisk)| disk.addresses.peer.as_ref() == Some(&peer);
@@ -101,7 +101,7 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                 continue;
             }
             Ok(Some(change)) => {
-                // As in etcd, a cluster of one may get a second member, although the cluster then needs both members.
+                // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
                 let request =
                     Admin::ChangeMembers { change: Box::new(change.clone()), force: old_roster.voters.len() == 1 };
                 match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
@@ -141,7 +141,7 @@ fn change_refused(why: impl ToString) -> Error {
     Error::with_text(Code::FailedPrecondition, why.to_string())
 }
 
-/// The learners whose ids belong to no voter. Every other learner replaces a voter's lost disk.
+/// The learners whose ids belong to no voter. A learner that has a voter's id replaces that voter's lost disk.
 fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)> {
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }
@@ -158,18 +158,18 @@ fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
 }
 
 fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
-    let member = |(id, RosterDisk { addresses, .. }): (&NodeId, &RosterDisk)| etcdserverpb::Member {
+    let to_message = |(id, RosterDisk { addresses, .. }): (&NodeId, &RosterDisk)| etcdserverpb::Member {
         id: member_id(*id),
         name: id.to_string(),
         peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),
         client_ur_ls: client_url(call, addresses).into_iter().collect(),
         is_learner: !roster.voters.contains_key(id),
     };
-    roster.voters.iter().chain(new_learners(roster)).map(member).collect()
+    roster.voters.iter().chain(new_learners(roster)).map(to_message).collect()
 }
 
-/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address. The latter has no
-/// TLS, so a cluster with TLS never advertises it.
+/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address. A `client` address
+/// has no TLS, so a cluster with TLS never advertises one.
 fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
     let scheme = call.scheme();
     let address = addresses.etcd.as_ref().or(addresses.client.as_ref().filter(|_| scheme == "http"))?;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store::{Operation, Put, PutLease};
 
-/// `etcdctl endpoint health` reads this key, which need not exist. So reads of it are treated as urgent.
+/// `etcdctl endpoint health` reads this key, so reads of it are treated as urgent. The key need not exist.
 const HEALTH_KEY: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Error> {

@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{LeaseId, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
-/// The longest time to live that etcd grants, in seconds. Ios accepts it, but grants at most a hundred years.
+/// The longest time to live that etcd grants, in seconds. Ios accepts such a TTL, but grants at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 /// Maximum number of leases refreshed by one request.
 const REFRESH_BATCH_MAX: usize = 10_000;
@@ -68,8 +68,8 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reports a lease's remaining TTL. That is measured in log time, which stands still while the cluster is idle. So this
-/// request goes through the log, like a write.
+/// Reports a lease's remaining TTL. The TTL is measured in log time, which stands still while the cluster is idle. So
+/// this request goes through the log, like a write, to bring log time up to date.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
     let operation = Operation::ShowLease { lease: lease(query.id), keys: query.keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;

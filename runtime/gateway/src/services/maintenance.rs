@@ -23,7 +23,7 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 
-/// How long to wait for a snapshot that makes no progress.
+/// How long the writing of a snapshot may make no progress before the call fails.
 const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Span = Span::millis(20);
@@ -73,7 +73,9 @@ pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<Mov
 }
 
 /// Hashes all keys at a revision, reading this member's own state in pages. All members that have that revision
-/// compute the same hash. Returns the hash, the hashed revision and the current revision.
+/// compute the same hash. Revision 0 means the current one.
+///
+/// Returns the hash, the hashed revision and the current revision.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
     let mut hash = crc32fast::Hasher::new();
     // Hash a constant first: the CRC of empty input is 0, which clients treat as a missing hash.
@@ -123,7 +125,7 @@ pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse
 /// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::MISSING_REQUEST)?;
-    // Use a write, because a member has no snapshot until the log has an entry.
+    // Get the revision by a write, because a member has no snapshot until the log has an entry.
     let current = call.latest_revision(ExecutionMode::Write).await?;
     if call.with_member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
@@ -138,10 +140,10 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
         let header = call.header(snapshot.revision);
         call.send(&SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() }).await;
     };
-    let (mut encoder, head) = Encoder::begin(&head);
-    send(head.into(), remaining).await;
+    let (mut encoder, encoded_head) = Encoder::begin(&head);
+    send(encoded_head.into(), remaining).await;
     for number in 0..snapshot.seal.blocks() {
-        // Wait for the client before reading the block, which would otherwise sit in memory.
+        // Read the block only when the client can take it. Otherwise the block would sit in memory.
         call.wait_for_capacity().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
         remaining -= block.len() as u64;
@@ -153,12 +155,12 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
-    let mut above = None;
+    let mut index_min = None;
     let (mut last_written, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
     while call.now() < deadline {
         let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
         if member_revision >= revision && applied > Index(0) {
-            let above = *above.get_or_insert(applied);
+            let above = *index_min.get_or_insert(applied);
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {

@@ -149,7 +149,7 @@ fn only_result(reply: &Bytes) -> Result<OperationResult<'_>, Error> {
     results(reply)?.pop().ok_or(error::UNEXPECTED_REPLY)
 }
 
-/// A key in etcd's form. Key and value share the memory of the reply.
+/// A key-value pair in etcd's form. Key and value share the memory of the reply.
 fn key_value(reply: &Bytes, pair: Pair<'_>) -> KeyValue {
     KeyValue {
         key: reply.slice_ref(pair.key),

@@ -4,9 +4,9 @@
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
 //! operation.
 //!
-//! The store can sort only what fits into one reply. So the store sorts ranges that have a limit, and the gateway sorts
-//! the others. If a range is too large for one reply despite its limit, the gateway reads it again without a limit,
-//! sorts it, and then truncates it.
+//! The store can sort only what fits into one reply. So the store sorts ranges whose request has a `limit`, and the
+//! gateway sorts the others. If a range is too large for one reply despite its `limit`, the gateway reads the whole
+//! range, sorts it, and then truncates it.
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
@@ -31,7 +31,7 @@ pub(super) enum ReadStrategy {
     /// transaction saw.
     SingleRequest,
     Paged,
-    /// In pages without a limit, to be sorted by the gateway.
+    /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result.
     SortInGateway,
 }
 
@@ -92,7 +92,8 @@ fn is_filtered(request: &RangeRequest) -> bool {
         != [0; 4]
 }
 
-/// With a limit and a sort target, but neither a sort order nor a filter, etcd sorts only the first `limit + 1` keys.
+/// Whether only the first `limit + 1` keys are sorted. etcd does that if the request has a limit and a sort target
+/// other than the key, but neither a sort order nor a filter.
 fn truncates_before_sort(request: &RangeRequest) -> bool {
     let has_only_target = request.sort_order == SortOrder::None as i32 && request.sort_target() != SortTarget::Key;
     request.limit > 0 && has_only_target && !is_filtered(request)

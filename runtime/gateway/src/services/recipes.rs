@@ -14,7 +14,7 @@ use iosdb_core::{
 };
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
-/// The credit of a watch in bytes. It is small, because a recipe uses each watch only until its first event.
+/// A watch's flow control credit in bytes. It is small, because a recipe uses each watch only until its first event.
 const CREDIT_BYTES: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
 const RETRY_DELAY: Span = Span::millis(100);
@@ -22,7 +22,7 @@ const RETRY_DELAY: Span = Span::millis(100);
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
 
-/// Drives a recipe that has one request at a time. Dropping it releases the recipe, so a call that fails or is
+/// Drives a recipe that has one request at a time. Dropping the driver releases the recipe, so a call that fails or is
 /// cancelled while it waits leaves no key behind.
 pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,

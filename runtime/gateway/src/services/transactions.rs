@@ -29,7 +29,7 @@ const LIST_MAX: usize = 128;
 /// some cases.
 pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     let count = 1 + check_operations(transaction, LIST_MAX)?;
-    // The next check compares each put with each deletion, so limit their number first.
+    // The next check compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
@@ -38,8 +38,8 @@ pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     if count + usize::from(has_overlap) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(has_overlap) }
 }
 
-/// Checks the operations one by one. A nested transaction shares the limit of its parent. Returns how many operations
-/// and compares will be sent to the store.
+/// Checks the operations one by one. `limit` bounds each of the three lists. A nested transaction gets what its
+/// parent's longest list leaves of that limit. Returns how many operations and compares will be sent to the store.
 fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Error> {
     let TxnRequest { compare, success, failure } = transaction;
     let longest = compare.len().max(success.len()).max(failure.len());
@@ -74,7 +74,7 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        // etcd's check treats the end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
+        // etcd's check treats the range end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
         let is_deleted = self.deleted_ranges.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
         if self.put_keys.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
@@ -163,7 +163,7 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("`check` refuses an empty operation") {
-            // etcd treats a negative revision as the current one only outside of a transaction.
+            // Outside of a transaction, etcd treats a negative revision as the current one. Inside, it does not.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
                 Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(Keys::One(&range.key)) })
                     .encode(&mut out);
@@ -181,12 +181,13 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
 /// or as empty.
 fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
     let keys = keys(&compare.key, &compare.range_end);
+    // A compare whose result is always `holds`: no key has the version `u64::MAX`.
     let always = |holds| {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
         store::Compare { keys, relation, target: Target::Version(u64::MAX) }
     };
-    // In etcd, a compare with an unknown relation is true, unless it compares the value of a missing key. An unknown
-    // target counts as equal.
+    // In etcd, a compare with an unknown relation is true, unless it compares the value of a missing key. With an
+    // unknown target, the two sides count as equal.
     match (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target)) {
         (Err(_), Ok(CompareTarget::Value)) => return store::Compare { keys, ..store::Compare::present(b"") },
         (Err(_), _) => return always(true),
@@ -227,7 +228,7 @@ fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
 /// A response whose ranges may not be complete yet.
 pub(super) struct PartialTxn<'a> {
     pub response: TxnResponse,
-    /// Incomplete ranges. Each has a path: its index at each level of the nested responses.
+    /// Incomplete ranges. Each has a path: its position at each level of the nested responses.
     ranges: Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 }
 
@@ -284,9 +285,9 @@ impl PartialTxn<'_> {
     pub async fn read_remaining(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
         for (path, request, mut partial) in std::mem::take(&mut self.ranges) {
             partial.read_remaining(call, request, revision).await?;
-            let (last, nested) = path.split_last().expect("a range has a path");
+            let (last, enclosing) = path.split_last().expect("a range has a path");
             let mut transaction = &mut self.response;
-            for position in nested {
+            for position in enclosing {
                 let response = transaction.responses[*position].response.as_mut();
                 let Some(Response::ResponseTxn(inner)) = response else { return Err(error::UNEXPECTED_REPLY) };
                 transaction = inner;

@@ -38,7 +38,7 @@ const NO_WATCH: i64 = -1;
 /// time, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
 const BACKOFF_MAX: Span = Span::secs(2);
-/// How many ended watches a stream remembers.
+/// The maximum number of ids in a stream's `ended_watches`.
 const ENDED_WATCHES_MAX: usize = 1024;
 
 /// One watch of a stream.
@@ -51,7 +51,8 @@ struct StreamWatch {
     start_revision: Revision,
     /// Every event before this revision was sent.
     next_revision: Revision,
-    /// The client resumes the watch after this revision at the latest: the last one that it was told of.
+    /// The last revision that the client was told of. If the client resumes the watch, it does so after this revision
+    /// or after an earlier one.
     reported_revision: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
     consumed_bytes: u32,
@@ -77,7 +78,7 @@ struct WatchStream<'c> {
     next_auto_id: i64,
     /// The result of the last read of the current revision.
     cached_revision: Revision,
-    /// Number of messages that had arrived before that read.
+    /// Number of the client's messages that had arrived before `cached_revision` was read.
     messages_before_read: u64,
     /// Number of messages handled.
     handled_count: u64,
@@ -205,7 +206,7 @@ impl WatchStream<'_> {
     async fn current_revision(&mut self) -> Revision {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // An error would end all watches of the stream, so the read is retried.
+            // A failed read is retried, because returning its error would end all watches of the stream.
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
@@ -266,8 +267,8 @@ impl WatchStream<'_> {
         }
         let Some(progress_target) = watch.progress_target else { return };
         if next <= progress_target {
-            // The member has not caught up yet. Ask for progress again: unless asked, it sends something only when it
-            // has events.
+            // The member has not caught up yet. Ask for progress again, by adding 0 credit: unless asked, the member
+            // sends something only when it has events.
             return self.call.add_credit(tag, 0);
         }
         watch.progress_target = None;
@@ -281,8 +282,8 @@ impl WatchStream<'_> {
         }
     }
 
-    /// Handles the end of a watch at the member. Reopens it with backoff, unless it is compacted or invalid, or the
-    /// member is overloaded.
+    /// Handles the end of a watch at the member. Reopens the watch with backoff, unless it is compacted or invalid,
+    /// or the member is overloaded.
     async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.id_by_tag.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("every tag belongs to a watch");
@@ -375,8 +376,9 @@ impl WatchStream<'_> {
 
     /// Answers the client's progress request once the progress of every watch is known.
     ///
-    /// A client resumes all its watches after the revision of the answer. If one watch has already passed that
-    /// revision, it would get events again. So the watches that are behind are asked once more.
+    /// A client resumes all its watches after the revision of the answer. If one watch had already passed that
+    /// revision, the client would get some of its events twice. So the member is first asked again for the progress of
+    /// the watches that are behind.
     async fn report_progress(&mut self) {
         if self.pending_progress.take_if(|pending_progress| pending_progress.is_empty()).is_none() {
             return;
@@ -408,8 +410,8 @@ impl StreamWatch {
         std::mem::take(&mut self.parts)
     }
 
-    /// Asks the member for the progress of this watch. If the watch is closed, the first response after reopening
-    /// reports the progress.
+    /// Asks the member for the progress of this watch. If the watch waits to be reopened, the first response after
+    /// reopening reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
         self.progress_target = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));

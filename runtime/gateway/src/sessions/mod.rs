@@ -20,7 +20,7 @@ use session::{Outbox, Session};
 /// The connection for requests without a session.
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
-const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
+const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
 const REQUESTS_PER_SESSION: usize = 64;
 /// Maximum number of sessions, not counting the one for urgent requests.
 const SESSIONS_MAX: usize = 64;
@@ -77,9 +77,10 @@ impl Sessions {
             return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
         for new_index in self.pool.len() as u64..=index as u64 {
-            let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTIONS_PER_SESSION);
+            let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTION_IDS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
+        // From here on, "urgent" means priority within the session, which only refreshes of leases get.
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
@@ -103,7 +104,8 @@ impl Sessions {
     /// The index of the session that currently uses `connection`. A late response on an earlier connection must be
     /// discarded.
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
-        let index = (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTIONS_PER_SESSION).checked_sub(1)? as usize;
+        let index =
+            (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION).checked_sub(1)? as usize;
         self.pool.get(index)?.uses(connection).then_some(index)
     }
 

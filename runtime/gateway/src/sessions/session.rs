@@ -1,9 +1,10 @@
 //! One session. It runs the same state machine as a remote client, over an in-memory connection. So retries,
 //! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to etcd clients too.
 //!
-//! The client's only endpoint is the node of this member, so the client need not verify the cluster. If another member
-//! leads, the node forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is
-//! lost, the client retries until the deadline.
+//! Below, "the client" is that state machine. Its only endpoint is the node of this member, so it need not verify the
+//! cluster. If another member leads, the node forwards the requests, because the connection
+//! [is local](ConnectionId::is_local). Without a leader, or if a forwarded request is lost, the client retries until
+//! the deadline.
 
 use crate::ids::RequestId;
 use iosdb_core::{

@@ -46,8 +46,9 @@ fn writes_of_one_session_keep_their_callers() {
     assert_eq!(world.gateway.take_outcomes().len(), 1);
 
     let writes = world.requests.iter().filter(|(_, request)| matches!(request.body, Body::Write { .. }));
-    let (sessions, callers): (Vec<_>, Vec<_>) = writes.map(|(id, request)| (*id, request.caller.clone())).unzip();
-    assert_eq!(sessions, [sessions[0]; 4]);
+    let (session_connections, callers): (Vec<_>, Vec<_>) =
+        writes.map(|(id, request)| (*id, request.caller.clone())).unzip();
+    assert_eq!(session_connections, [session_connections[0]; 4]);
     assert_eq!(
         callers,
         [alice.with_program("grpc-go/1.71"), bob.with_program("curl/8"), alice, bob.with_program("wget")]

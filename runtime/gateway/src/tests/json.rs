@@ -37,7 +37,7 @@ impl JsonClient {
         }
     }
 
-    /// The response so far.
+    /// Takes the response received so far: its status and its body.
     fn take(&mut self) -> (u16, String) {
         self.read();
         let received = std::mem::take(&mut self.received);
@@ -133,7 +133,7 @@ fn errors_have_the_status_of_their_code() {
     assert_eq!(status, 403, "a cross-origin request is refused");
 }
 
-/// The lines of a chunked body. Each chunk must have one line, because clients rely on it.
+/// The lines of a chunked body. Each chunk must be exactly one line, because clients rely on it.
 fn lines(mut body: &str) -> Vec<Value> {
     let mut lines = Vec::new();
     while let Some((size, rest)) = body.split_once("\r\n").filter(|(size, _)| *size != "0") {

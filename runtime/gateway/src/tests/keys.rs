@@ -114,7 +114,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
     };
     let response = world.range(&sorted(3)).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["a", "c", "b"], 3, false));
-    // With limit 2, the two keys would fit into a reply. But a third key is read with them, and does not fit.
+    // With limit 2, one range alone would fit into a reply. But this transaction has two, which together do not fit.
     let operation = RequestOp { request: Some(Request::RequestRange(sorted(2))) };
     let transaction = TxnRequest { success: vec![operation.clone(), operation], ..Default::default() };
     let response: TxnResponse = world.call("/etcdserverpb.KV/Txn", &transaction).unwrap();
@@ -128,7 +128,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
 fn more_is_true_only_if_a_key_follows_at_that_revision() {
     let mut world = World::new();
     ["a", "b", "c"].iter().for_each(|key| _ = world.put(key, "v"));
-    // The store stops its scan before it can tell that none of these keys existed at revision 4.
+    // None of the following keys exists at revision 4, but the store stops its scan before it has seen them all.
     (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
     let mut read = |limit| {
         let response = world.range(&RangeRequest { limit, revision: 4, ..all() }).unwrap();
@@ -160,7 +160,7 @@ fn writes_honour_prev_kv_ignore_value_and_ignore_lease() {
 }
 
 #[test]
-fn empty_delete_keeps_the_revision() {
+fn delete_that_finds_no_key_does_not_advance_the_revision() {
     let mut world = World::new();
     ["a", "b"].iter().for_each(|key| _ = world.put(key, "v"));
     let request = DeleteRangeRequest { key: bytes("a"), range_end: bytes("\0"), prev_kv: true };

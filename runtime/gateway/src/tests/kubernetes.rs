@@ -32,7 +32,7 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetU
 }
 
 /// Writes an object if it was last written at `revision`; revision 0 creates the object. Returns the revision of the
-/// write. If the object has changed meanwhile, returns its current revision as the error.
+/// write. If the object has changed meanwhile, returns the object's `mod_revision` as the error.
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
     let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);
@@ -109,15 +109,15 @@ fn watch_continues_from_the_revision_of_a_list() {
 #[test]
 fn api_servers_take_turns_to_compact() {
     let mut world = World::new();
-    let compact = |world: &mut World, version| {
+    let claim_turn = |world: &mut World, version| {
         let put = PutRequest { key: bytes("compact_rev_key"), value: bytes("1"), ..Default::default() };
         let union = TargetUnion::Version(version);
         commit(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
     };
-    assert!(compact(&mut world, 0));
-    assert!(!compact(&mut world, 0), "another API server came first");
+    assert!(claim_turn(&mut world, 0));
+    assert!(!claim_turn(&mut world, 0), "another API server came first");
     write(&mut world, "/registry/pods/a", "1", 0, 0).unwrap();
-    assert!(compact(&mut world, 1));
+    assert!(claim_turn(&mut world, 1));
     let request = CompactionRequest { revision: 3, physical: false };
     let compacted: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &request).unwrap();
     assert_eq!(compacted.header.unwrap().revision, 4);
@@ -127,7 +127,7 @@ fn api_servers_take_turns_to_compact() {
 }
 
 #[test]
-fn events_expire_with_their_lease() {
+fn event_objects_expire_with_their_lease() {
     let mut world = World::new();
     let grant = LeaseGrantRequest { ttl: 3600, id: 0 };
     let lease: LeaseGrantResponse = world.call("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();

@@ -21,7 +21,7 @@ fn put(world: &mut World, key: &str, length: usize) {
     world.run();
 }
 
-/// The memory of the first connection. Also checks that the shares of all connections add up to the total.
+/// The gateway's memory for [`CONNECTION`]. Also checks that the shares of all connections add up to the total.
 fn memory(world: &World) -> usize {
     let shares = world.gateway.memory_by_connection();
     assert_eq!(shares.values().sum::<usize>(), world.gateway.memory());

@@ -51,7 +51,7 @@ fn lock_is_granted_in_queue_order() {
 }
 
 #[test]
-fn cancelled_lock_does_not_release_its_retry() {
+fn cancelled_lock_call_does_not_delete_the_key_of_its_retry() {
     for times_out in [false, true] {
         let mut world = world();
         world.stalled_requests = Some(Vec::new());

@@ -12,7 +12,7 @@ use iosdb_core::{
     Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, message::InForce,
 };
 
-/// Three members, of which the last has no `etcd` address, and the learner n3.
+/// The voters n0, n1 and n2, and the learner n3. Only n0 and n1 have an `etcd` address.
 pub(super) fn roster() -> Roster {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));

@@ -40,6 +40,7 @@ const CONNECTION: ConnectionId = ConnectionId(7);
 struct OpenWatch {
     payload: Bytes,
     next: EventCursor,
+    /// The watch was just opened or got credit, so the node responds even if there are no events.
     has_credit: bool,
 }
 
@@ -366,14 +367,14 @@ impl TestCall {
     fn next<R: Message + Default>(&mut self, world: &mut World) -> Option<R> {
         loop {
             world.run();
-            let before = self.buffer.len();
+            let length_before = self.buffer.len();
             match self.poll_next() {
                 Poll::Ready(Ok(Some(message))) => return Some(message),
                 Poll::Ready(end) => {
                     self.end = Some(end.map(drop));
                     return None;
                 }
-                Poll::Pending if self.buffer.len() == before => return None,
+                Poll::Pending if self.buffer.len() == length_before => return None,
                 // Consuming data reopens the flow control window.
                 Poll::Pending => {}
             }

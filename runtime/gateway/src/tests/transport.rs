@@ -28,7 +28,7 @@ fn bytes_may_arrive_one_by_one() {
 }
 
 #[test]
-fn invalid_messages_end_their_call_only() {
+fn invalid_message_ends_only_its_own_call() {
     let mut world = World::new();
     let cases = [
         (vec![1, 0, 0, 0, 0], Code::Internal, "grpc: compressed flag set with identity or empty encoding"),
@@ -97,7 +97,7 @@ fn clients_that_require_a_leader_get_an_error_without_one() {
 }
 
 #[test]
-fn sent_write_never_fails_with_no_leader() {
+fn write_that_was_sent_never_gets_the_no_leader_error() {
     let mut world = World::new();
     world.stalled_requests = Some(Vec::new());
     let mut call = world.open("/etcdserverpb.KV/Put", &[("hasleader", "true")]);
@@ -170,8 +170,8 @@ fn a_snapshot_ends_with_its_checksum() {
     assert_eq!(Sha256::digest(content)[..], *checksum);
     let head = content.split_inclusive(|byte| *byte == b'\n').next().and_then(Head::parse).unwrap();
     assert_eq!((head.revision, &*head.time), (Revision(2), "2026-06-21T00:00:00Z"));
-    let stream = &content[content.iter().position(|byte| *byte == b'\n').unwrap() + 1..][..2500];
-    assert!(stream.chunks(1000).zip(0..).all(|(block, number)| block[4..].iter().all(|byte| *byte == number)));
+    let blocks = &content[content.iter().position(|byte| *byte == b'\n').unwrap() + 1..][..2500];
+    assert!(blocks.chunks(1000).zip(0..).all(|(block, number)| block[4..].iter().all(|byte| *byte == number)));
 }
 
 #[test]
@@ -238,9 +238,9 @@ fn gzipped(message: &[u8]) -> Vec<u8> {
 
 #[test]
 fn compressed_and_plain_messages_keep_their_order() {
-    for piece in [1, usize::MAX] {
+    for piece_bytes_max in [1, usize::MAX] {
         let mut world = World::new();
-        world.piece_bytes_max = piece;
+        world.piece_bytes_max = piece_bytes_max;
         let create = |watch_id| {
             let create = WatchCreateRequest { key: bytes("a"), watch_id, ..Default::default() };
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }

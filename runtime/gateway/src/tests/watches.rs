@@ -21,8 +21,8 @@ fn open(world: &mut World) -> TestCall {
     world.open("/etcdserverpb.Watch/Watch", &[])
 }
 
-fn create(stream: &mut TestCall, create: WatchCreateRequest) {
-    stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+fn create(stream: &mut TestCall, request: WatchCreateRequest) {
+    stream.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) });
 }
 
 fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
@@ -38,6 +38,8 @@ fn responses(stream: &mut TestCall, world: &mut World) -> Vec<String> {
     std::iter::from_fn(|| stream.next::<WatchResponse>(world)).map(|response| summarize(&response)).collect()
 }
 
+/// For example, `0 +a@3x r4` says: watch 0 reports a put (`-` for a deletion) of the key `a` at revision 3, the
+/// previous value was `x`, and the header has revision 4.
 fn summarize(response: &WatchResponse) -> String {
     let mut text = format!("{}", response.watch_id);
     for (flag, name) in [(response.created, " created"), (response.canceled, " canceled"), (response.fragment, " part")]
@@ -82,7 +84,7 @@ fn created_responses_come_first_and_in_request_order() {
 }
 
 #[test]
-fn delayed_creation_does_not_end_other_watches() {
+fn delayed_creation_of_a_watch_does_not_end_other_watches() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
@@ -106,7 +108,7 @@ fn refused_watch_is_reopened_with_backoff() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    let refuse = |world: &mut World, refusal: &Refusal| {
+    let refuse_all = |world: &mut World, refusal: &Refusal| {
         let tags = std::mem::take(&mut world.watches).into_keys();
         let refused = tags.map(|tag| {
             let refusal = refusal.clone();
@@ -120,7 +122,7 @@ fn refused_watch_is_reopened_with_backoff() {
     };
     let refusals: usize = (0..100)
         .map(|_| {
-            let refused = refuse(&mut world, &Refusal::NotReady);
+            let refused = refuse_all(&mut world, &Refusal::NotReady);
             world.now = world.now + Span::millis(100);
             world.gateway.turn(world.now, world.member());
             world.serve_requests();
@@ -132,7 +134,7 @@ fn refused_watch_is_reopened_with_backoff() {
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // Overload is reported to the client.
-    refuse(&mut world, &Refusal::OVERLOADED);
+    refuse_all(&mut world, &Refusal::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
 
@@ -162,7 +164,7 @@ fn compacted() -> World {
 }
 
 #[test]
-fn compacted_watch_is_created_and_then_canceled() {
+fn watch_from_a_compacted_revision_is_created_and_then_canceled() {
     let mut world = compacted();
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 3));
@@ -175,7 +177,7 @@ fn compacted_watch_is_created_and_then_canceled() {
 }
 
 #[test]
-fn future_watch_gets_no_older_events_and_no_progress() {
+fn watch_from_a_future_revision_gets_no_older_events_and_no_progress() {
     let mut world = World::new();
     let mut stream = open(&mut world);
     create(&mut stream, WatchCreateRequest { progress_notify: true, ..watch("a", 4) });
@@ -214,15 +216,15 @@ fn progress_never_runs_ahead_of_an_event() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 2));
     ask_for_progress(&mut stream);
-    let (mut next, mut progress) = (2, None);
+    let (mut next_revision, mut progress) = (2, None);
     while let Some(response) = stream.next::<WatchResponse>(&mut world) {
         for event in &response.events {
-            assert_eq!(event.kv.as_ref().unwrap().mod_revision, next);
-            next += 1;
+            assert_eq!(event.kv.as_ref().unwrap().mod_revision, next_revision);
+            next_revision += 1;
         }
         if response.watch_id == -1 {
             progress = response.header.map(|header| header.revision);
-            assert_eq!((next, progress), (42, Some(41)));
+            assert_eq!((next_revision, progress), (42, Some(41)));
         }
     }
     assert!(progress.is_some());

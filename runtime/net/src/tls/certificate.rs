@@ -75,7 +75,7 @@ fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     elements(AnyRef::from_der(bytes).ok()?.value())
 }
 
-/// The content of a DER bit string. `None` if it has unused bits.
+/// The content of a DER bit string. `None` if its length is not a whole number of bytes.
 fn bit_string_bytes(element: Element<'_>) -> Option<Vec<u8>> {
     element.content.strip_prefix(&[0]).map(<[u8]>::to_vec)
 }
@@ -95,10 +95,10 @@ impl Certificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let [signed_part, signature_algorithm, signature] = fields(der)?[..] else { return None };
-        let all = elements(signed_part.content)?;
-        let is_version_1 = all.first()?.encoded[0] != VERSION;
+        let signed_fields = elements(signed_part.content)?;
+        let is_version_1 = signed_fields.first()?.encoded[0] != VERSION;
         let [_serial, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
-            all[usize::from(!is_version_1)..]
+            signed_fields[usize::from(!is_version_1)..]
         else {
             return None;
         };

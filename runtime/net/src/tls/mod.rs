@@ -45,12 +45,12 @@ const SERVER_NAME_OPTION: &str = " -addext subjectAltName=IP:ADDRESS";
 /// The TLS files of a member, all in PEM format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// The certificate of this member for clients of etcd, in PEM format, followed by those of intermediate
+    /// The certificate that this member presents to clients of etcd, followed by the certificates of intermediate
     /// authorities. With it, the port for these clients accepts only TLS.
     pub certificate: PathBuf,
-    /// The private key of `etcd_certificate`, in PEM format.
+    /// The private key of `certificate`.
     pub key: PathBuf,
-    /// Certificates of authorities, in PEM format. Clients of etcd then need a certificate issued by one of them.
+    /// Certificates of authorities. If this is set, clients of etcd need a certificate issued by one of them.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -80,6 +80,7 @@ struct LoadedFiles {
     config: Arc<ServerConfig>,
     /// The certificate chain. The member's own certificate comes first.
     chain: Vec<Certificate>,
+    /// The certificates in [`TlsFiles::client_ca`].
     authorities: Vec<Certificate>,
 }
 
@@ -152,7 +153,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
 /// Combines a certificate chain with the PEM text of its private key. Each argument includes the path of its file, for
 /// error messages.
 fn identity(
-    (certificate, chain): (&Path, &[Certificate]),
+    (chain_path, chain): (&Path, &[Certificate]),
     (path, text): (&Path, &[u8]),
 ) -> Result<Arc<SingleCertAndKey>, TlsFileError> {
     if String::from_utf8_lossy(text).lines().any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
@@ -171,7 +172,7 @@ fn identity(
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
         let why =
-            format!("does not fit the certificate {}: the first one in it is for another key", certificate.display());
+            format!("does not fit the certificate {}: the first one in it is for another key", chain_path.display());
         return Err(file_error(path, why));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();

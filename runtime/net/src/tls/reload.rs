@@ -1,8 +1,8 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
 //! the event loop. New sessions use the new files, and existing sessions continue.
 //!
-//! New files are used only if they introduce no new [defect](Defect). At startup there are no older files to fall back
-//! on, so a defect causes only a warning: the member is still needed for the quorum.
+//! New files are used only if they introduce no new [defect](Defect). At startup a defect causes only a warning,
+//! because there are no older files to fall back on, and the member must run: it is needed for the quorum.
 
 use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsFiles,
@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct TlsStatus {
     /// The earliest expiry in the certificate chain in use, as a Unix time.
     pub expires: u64,
-    /// When the certificate with that expiry became valid.
+    /// When the certificate that expires first became valid, as a Unix time.
     pub valid_from: u64,
     /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
@@ -47,8 +47,8 @@ pub struct TlsStatus {
     pub reload_failures: u64,
     /// The extended key usage of the certificate in use includes server authentication.
     pub is_for_servers: bool,
-    /// A defect in the current files. It might make some clients fail. Invalid dates and a wrong key usage are reported
-    /// by the other fields.
+    /// A defect in the files in use, which might make some clients fail. Invalid dates and a wrong key usage are not
+    /// reported here, but by the other fields.
     pub defect: Option<String>,
 }
 
@@ -114,7 +114,9 @@ enum Defect {
     Dates,
     IntermediateDates,
     Usage,
+    /// The certificate does not cover the host by which clients reach this member.
     Name,
+    /// The file of client authorities has no authority that is valid now.
     NoAuthority,
 }
 
@@ -196,7 +198,7 @@ impl Reloader {
         Ok(())
     }
 
-    /// Shares the files in use, and their state, with the event loop.
+    /// Shares the TLS configuration and the status of the files in use with the event loop.
     fn publish(&self, unix_seconds: u64) {
         let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
         let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
@@ -221,8 +223,8 @@ impl Reloader {
         {
             return refuse("has none of the names of the certificate in use. If that is intended, restart the member");
         }
-        let last = new.path().pop().expect("a path starts with the leaf certificate");
-        if self.loaded.path()[1..].iter().any(|intermediate| intermediate.subject == last.issuer) {
+        let last = new.certification_path().pop().expect("a path starts with the leaf certificate");
+        if self.loaded.certification_path()[1..].iter().any(|intermediate| intermediate.subject == last.issuer) {
             return refuse("lacks an intermediate certificate that the file in use has. Append it");
         }
         Ok(())
@@ -235,14 +237,14 @@ impl Reloader {
     }
 
     fn defects(&self, loaded: &LoadedFiles, unix_seconds: u64) -> BTreeMap<Defect, TlsFileError> {
-        let (leaf, path) = (&loaded.chain[0], loaded.path());
-        let intermediate = path[1..].iter().find_map(|intermediate| intermediate.validity_error(unix_seconds));
-        let host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
+        let (leaf, cert_path) = (&loaded.chain[0], loaded.certification_path());
+        let date_error = cert_path[1..].iter().find_map(|intermediate| intermediate.validity_error(unix_seconds));
+        let uncovered = self.host.as_ref().filter(|_| !self.covers_host(leaf));
         let certificate_defects = [
             (Defect::Dates, leaf.validity_error(unix_seconds)),
-            (Defect::IntermediateDates, intermediate.map(|why| format!("has an intermediate certificate that {why}"))),
+            (Defect::IntermediateDates, date_error.map(|why| format!("has an intermediate certificate that {why}"))),
             (Defect::Usage, (!leaf.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
-            (Defect::Name, host.map(|host| format!("does not cover {}, this member's address", host.to_str()))),
+            (Defect::Name, uncovered.map(|host| format!("does not cover {}, this member's address", host.to_str()))),
         ];
         let found = certificate_defects
             .into_iter()
@@ -272,7 +274,7 @@ impl Reloader {
 impl LoadedFiles {
     /// The member's certificate and the intermediate certificates that lead to the root. The root is left out, because
     /// clients ignore a root that the server sends.
-    fn path(&self) -> Vec<&Certificate> {
+    fn certification_path(&self) -> Vec<&Certificate> {
         let issuer = |child: &&Certificate| {
             self.chain[1..].iter().find(|parent| parent.subject == child.issuer && !parent.is_self_issued())
         };
@@ -280,10 +282,15 @@ impl LoadedFiles {
     }
 
     fn first_to_expire(&self) -> &Certificate {
-        self.path().into_iter().min_by_key(|cert| cert.not_after).expect("a path starts with the leaf certificate")
+        self.certification_path()
+            .into_iter()
+            .min_by_key(|cert| cert.not_after)
+            .expect("a path starts with the leaf certificate")
     }
 
     fn trusts_own_issuer(&self) -> bool {
-        self.path().iter().any(|cert| self.authorities.iter().any(|authority| authority.subject == cert.issuer))
+        self.certification_path()
+            .iter()
+            .any(|cert| self.authorities.iter().any(|authority| authority.subject == cert.issuer))
     }
 }

@@ -15,7 +15,7 @@ pub struct Session {
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not just a probe of whether the port is open.
     has_received_data: bool,
-    /// The handshake failure was already reported. The flag is needed because more data may arrive after that.
+    /// The handshake failure was already reported. Data may still arrive and fail again, which must not be reported.
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
@@ -29,7 +29,7 @@ impl Session {
     }
 
     pub(super) fn new(mut connection: Connection) -> Self {
-        // The owner of the pipe limits its output, so `rustls` needs no limit.
+        // The owner of the pipe limits how much output it queues, so `rustls` needs no limit.
         connection.set_buffer_limit(None);
         Self { connection, unsent: Vec::new(), has_received_data: false, is_failure_reported: false, failure: None }
     }
@@ -122,10 +122,10 @@ mod tests {
             .unwrap();
         let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
         let mut session = Session::client(Arc::new(config), "h").unwrap();
-        let is_failure_reported = [(); 2].map(|()| {
+        let has_reported = [(); 2].map(|()| {
             assert!(session.receive(b"this is no TLS", |_| {}).is_err());
             session.take_handshake_failure().is_some()
         });
-        assert_eq!(is_failure_reported, [true, false]);
+        assert_eq!(has_reported, [true, false]);
     }
 }

@@ -114,7 +114,7 @@ fn pipes_speak_tls_as_client_and_as_server() {
 }
 
 #[test]
-fn clients_need_a_certificate_of_the_authority() {
+fn clients_need_a_certificate_only_if_client_ca_is_set() {
     let fixture = Fixture::new();
     let certificates = Certificates::watch(fixture.files.clone(), None).unwrap();
     let (client, arrived) = fixture.handshake(&certificates, true).unwrap();
@@ -135,8 +135,8 @@ fn reloader(fixture: &Fixture) -> Reloader {
 }
 
 /// Reads the files twice, because a change takes effect only when two reads agree.
-fn settle(reloader: &mut Reloader, unix: u64) -> TlsStatus {
-    (0..2).for_each(|_| reloader.refresh(Time::ZERO, unix));
+fn settle(reloader: &mut Reloader, unix_seconds: u64) -> TlsStatus {
+    (0..2).for_each(|_| reloader.refresh(Time::ZERO, unix_seconds));
     reloader.status()
 }
 
@@ -160,7 +160,7 @@ fn bad_files_do_not_replace_good_ones() {
     fn write_ca(fixture: &Fixture, text: impl AsRef<[u8]>) {
         fs::write(fixture.files.client_ca.as_ref().unwrap(), text).unwrap();
     }
-    fn expired_authority(fixture: &Fixture) {
+    fn write_expired_ca(fixture: &Fixture) {
         let mut params = ca_params("old");
         params.not_after = date_time_ymd(2020, 1, 1);
         write_ca(fixture, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
@@ -180,7 +180,7 @@ fn bad_files_do_not_replace_good_ones() {
         (|f| write_ca(f, ""), "ca: has no certificate in"),
         (|f| write_ca(f, f.authority.pem() + &f.authority.pem()[..200]), "ca: has a damaged certificate"),
         (|f| write_ca(f, fs::read(&f.files.certificate).unwrap()), "ca: has no certificate of an authority"),
-        (expired_authority, "ca: has no certificate of an authority"),
+        (write_expired_ca, "ca: has no certificate of an authority"),
     ];
     for (change, expected) in cases {
         let fixture = Fixture::new();
@@ -235,7 +235,7 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
 }
 
 #[test]
-fn no_damage_to_a_certificate_makes_its_parser_panic() {
+fn the_parser_does_not_panic_on_damaged_certificates() {
     let der = Fixture::new().authority.der().to_vec();
     for at in 0..der.len() {
         assert!(Certificate::parse(&der[..at].into()).is_none());

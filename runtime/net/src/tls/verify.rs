@@ -1,5 +1,5 @@
-//! Verifies the certificate of the other side. `rustls` does most of the work. This module adds two kinds of
-//! certificate that etcd accepts but `rustls` rejects:
+//! Verifies the certificate of the other side. `rustls` does most of the work. This module also accepts two
+//! kinds of certificate that etcd accepts but `rustls` rejects:
 //! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
 //! - An X.509 version 1 client certificate that a trusted authority has signed directly. It has no extensions, so
 //!   its signature and its dates are all there is to check.
@@ -31,7 +31,7 @@ pub(super) struct Verifier<V: ?Sized> {
     pub trusted: Vec<Certificate>,
 }
 
-/// Why a certificate is refused, in words. `Debug` prints the plain text, because `rustls` formats errors with it.
+/// Why a certificate is refused, in words. `Debug` prints the bare text, as `rustls` formats errors with `Debug`.
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {

@@ -206,7 +206,7 @@ fn readiness_reports_the_failed_check() {
 }
 
 #[test]
-fn probes_take_the_names_and_parameters_of_etcd() {
+fn probes_accept_the_check_names_and_parameters_of_etcd() {
     let mut fixture = Fixture::new(CONNECTIONS);
     fixture.status.leader = None;
     for (path, expected) in [
@@ -237,7 +237,7 @@ fn probes_take_the_names_and_parameters_of_etcd() {
 }
 
 #[test]
-fn a_follower_passes_commands_to_its_node() {
+fn a_follower_passes_a_leader_read_to_its_node() {
     let mut fixture = Fixture::new(CONNECTIONS);
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();

@@ -111,7 +111,7 @@ impl Fixture {
         fixture
     }
 
-    /// Adds a listener. Further connections go to it.
+    /// Adds a listener. From now on, [`Fixture::connect`] connects to it.
     fn listen(&mut self, scope: Scope) {
         let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         self.address = listener.address().unwrap();
@@ -186,7 +186,7 @@ impl Fixture {
         panic!("the condition never became true; inputs: {:?}", self.inputs);
     }
 
-    /// Sends a native request, and returns the connection's id.
+    /// Makes a connection identified by sending a native request on it. Returns the connection's id.
     fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
         self.turn_until(|fixture| !fixture.inputs.is_empty());
@@ -196,7 +196,7 @@ impl Fixture {
         }
     }
 
-    /// Queues a native response with a payload of this length.
+    /// Queues a native response whose payload is `bytes` long.
     fn reply(&mut self, to: ConnectionId, bytes: usize) {
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from(vec![7; bytes]) };
         self.clients.reply(self.now, to, response, &mut self.inputs);

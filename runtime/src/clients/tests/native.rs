@@ -36,7 +36,7 @@ fn invalid_requests_close_only_their_own_connection() {
 }
 
 #[test]
-fn only_connections_without_a_request_are_closed_early() {
+fn only_connections_without_a_request_are_closed_at_the_identify_deadline() {
     let mut fixture = Fixture::new(100);
     let mut identified = fixture.connect();
     fixture.identify(&mut identified);
@@ -170,7 +170,7 @@ fn only_idle_connections_are_closed() {
 }
 
 #[test]
-fn unidentified_connections_take_no_memory_from_clients() {
+fn unidentified_connections_take_no_memory_from_identified_ones() {
     let mut fixture = Fixture::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
     let mut known = fixture.connect();
     let connection = fixture.identify(&mut known);
@@ -180,9 +180,9 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let mut unidentified: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
     let mut peak = 0;
     for piece in request.chunks(16 << 10).take(20) {
-        for unidentified in &mut unidentified {
+        for socket in &mut unidentified {
             // The write fails if the member has already closed this connection.
-            let _ = unidentified.write_all(piece);
+            let _ = socket.write_all(piece);
         }
         fixture.turn();
         peak = peak.max(fixture.clients.usage().memory.used);

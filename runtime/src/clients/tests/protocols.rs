@@ -5,6 +5,7 @@ use crate::opening::serve_meanwhile;
 use iosdb_core::message::{Refusal, RequestKey};
 use mio::Waker;
 
+/// An HTTP/1.1 request, after which the connection stays open.
 const KEEP_ALIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n";
 /// The HTTP/2 preface, followed by an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -53,7 +54,7 @@ fn frame_in_an_http_body_is_not_a_native_request() {
 }
 
 #[test]
-fn one_limit_counts_all_protocols_and_addresses() {
+fn one_connection_limit_counts_all_protocols_and_addresses() {
     let mut fixture = Fixture::new(3);
     let mut native = fixture.connect();
     fixture.identify(&mut native);
@@ -84,7 +85,7 @@ fn one_limit_counts_all_protocols_and_addresses() {
 }
 
 #[test]
-fn one_budget_covers_all_protocols() {
+fn one_memory_budget_covers_all_protocols() {
     const KIB: usize = 1 << 10;
     let upload = |fixture: &mut Fixture, socket: &mut TcpStream, bytes: &[u8]| {
         for piece in bytes.chunks(32 * KIB) {
@@ -130,7 +131,7 @@ fn metrics_address_serves_no_keys() {
 }
 
 #[test]
-fn opening_member_answers_probes_and_refuses_requests() {
+fn member_that_is_opening_answers_probes_and_refuses_requests() {
     let mut fixture = Fixture::new(10);
     fixture.clients.is_open = false;
     let waker = Waker::new(fixture.poll.registry(), Source::Waker.token()).unwrap();
@@ -174,14 +175,14 @@ fn metrics_connections_are_closed_first_when_memory_is_short() {
     let mut client = fixture.connect();
     write!(client, "PUT /keys/a HTTP/1.0\r\nContent-Length: 99999\r\n\r\n{:15000}", "").unwrap();
     fixture.listen(Scope::Monitoring);
-    let mut other = fixture.connect();
-    write!(other, "POST /metrics HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<9000}\r\n\r\n", "").unwrap();
-    fixture.turn_until(|_| is_closed(&mut other));
+    let mut metrics_client = fixture.connect();
+    write!(metrics_client, "POST /metrics HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<9000}\r\n\r\n", "").unwrap();
+    fixture.turn_until(|_| is_closed(&mut metrics_client));
     assert!(!is_closed(&mut client));
 }
 
 #[test]
-fn complete_head_or_preface_identifies_a_connection() {
+fn complete_http_head_or_http2_preface_identifies_a_connection() {
     let mut fixture = Fixture::new(10);
     let mut sockets =
         [&b"GET /livez HT"[..], b"PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\n\r\nx", HTTP2].map(|first| {

@@ -79,8 +79,8 @@ fn adjacent_and_separate_writes_reach_their_offsets() {
     }
 }
 
-/// Writes as the journal does: appends id slots and records to two regions of a file. Two clones of `Files` alternate,
-/// as two threads would.
+/// Writes as the journal does: appends id slots and records to two regions of a file. Two clones of `Files` take
+/// turns, standing in for two threads.
 #[test]
 fn writes_keep_the_data_around_them_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
@@ -91,23 +91,23 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         let create = DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(b"head") };
         files[0].perform(&create);
         let mut expected = content(&root);
-        let (mut slots, mut records) = (8192, 65536);
+        let (mut slots_end, mut records_end) = (8192, 65536);
         // Some writes end at a block boundary, some span several blocks, and one needs more than a single system call.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
             let (front, back) = (bytes.slice(..half), bytes.slice(half..));
-            let writes = vec![(slots, bytes.slice(..1)), (records, front), (records + half as u64, back)];
+            let writes = vec![(slots_end, bytes.slice(..1)), (records_end, front), (records_end + half as u64, back)];
             for (at, bytes) in &writes {
                 expected[*at as usize..][..bytes.len()].copy_from_slice(bytes);
             }
             assert_eq!(files[round % 2].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
-            (slots, records) = (slots + 128, records + length as u64);
+            (slots_end, records_end) = (slots_end + 128, records_end + length as u64);
             assert!(content(&root) == expected, "{name}, round {round}");
         }
         // A new file must not inherit cached state from an earlier file of the same name.
         files[1].perform(&create);
-        let writes = vec![(records, Bytes::from_static(b"new"))];
+        let writes = vec![(records_end, Bytes::from_static(b"new"))];
         assert_eq!(files[0].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
         assert_eq!(content(&root).iter().filter(|byte| **byte != 0).count(), 7, "{name}");
     }
@@ -236,7 +236,7 @@ fn a_leftover_file_is_overwritten_in_place() {
 }
 
 #[test]
-fn failures_are_results_and_removing_twice_succeeds() {
+fn writing_to_a_missing_file_fails_and_removing_twice_succeeds() {
     let (root, files) = fixture();
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     assert_eq!(files.perform(&write), DiskResult::Failed(DiskError::Io));

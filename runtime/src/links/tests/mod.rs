@@ -1,4 +1,4 @@
-//! Tests of links over loopback with simulated time: connecting, closing, and bounds.
+//! Tests of links over loopback with simulated time: connecting, closing, and limits.
 
 mod unreachable;
 
@@ -47,7 +47,7 @@ fn is_closed(socket: &mut TcpStream) -> bool {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn the_system_closes_connections_that_acknowledge_nothing() {
+fn the_operating_system_closes_connections_that_acknowledge_nothing() {
     let (mut listener, address) = listener();
     let _never_reads = TcpStream::connect(address).unwrap();
     let mut poll = Poll::new().unwrap();
@@ -64,6 +64,7 @@ fn the_system_closes_connections_that_acknowledge_nothing() {
     assert!(matches!(&end, Some(PipeError::Io(error)) if error.kind() == io::ErrorKind::TimedOut), "{end:?}");
 }
 
+/// The links of one member, without a node. `inputs` collects what they would pass to a node if there were one.
 struct PeerSide {
     id: NodeId,
     poll: Poll,
@@ -142,11 +143,13 @@ fn members<const COUNT: usize>() -> [PeerSide; COUNT] {
     listeners.map(|(listener, _)| PeerSide::new(id.next().unwrap(), &addresses, listener))
 }
 
+/// Two members: the one with the lower id, then the one with the higher id.
 fn pair() -> (PeerSide, PeerSide) {
     let [low, high] = members();
     (low, high)
 }
 
+/// Runs loop iterations of all `sides`, ten simulated milliseconds apart, until `done` returns true.
 fn run(sides: &mut [&mut PeerSide], now: &mut Time, mut done: impl FnMut(&[&mut PeerSide]) -> bool) {
     for _ in 0..POLLS_MAX {
         if done(sides) {
@@ -173,7 +176,7 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
 }
 
 #[test]
-fn messages_to_several_peers_reach_each_in_order_and_complete() {
+fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);
     run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.links_up() == 2);
@@ -191,11 +194,11 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
         leader.peers.flush(Time(1), &mut leader.inputs);
     };
     let received = |side: &PeerSide| {
-        let from_leader = |input: &Input| match input {
+        let pre_vote_round = |input: &Input| match input {
             Input::Peer { message: PeerMessage::PreVote { view }, .. } => Some(view.round),
             _ => None,
         };
-        side.inputs.iter().filter_map(from_leader).collect::<Vec<_>>()
+        side.inputs.iter().filter_map(pre_vote_round).collect::<Vec<_>>()
     };
     // These messages exceed the socket buffers, so they are sent in parts.
     broadcast(&mut leader, 0..200_000);
@@ -259,7 +262,7 @@ fn broken_link_reconnects() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
-    // A second connection with the peer's id replaces the first. The peer notices and connects again.
+    // A second connection with the peer's id replaces the first. The real peer notices and connects again.
     let address = low.peers.listener().address().unwrap();
     let mut duplicate = TcpStream::connect(address).unwrap();
     duplicate.write_all(&frame(&hello(NodeId(1)))).unwrap();

@@ -66,7 +66,7 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
 
 #[test]
 fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
-    let [mut low, mut high, other] = members();
+    let [mut low, mut high, third] = members();
     let log = Log::default();
     let _guard = tracing::subscriber::set_default(log.clone());
     run_for(&mut low, &mut Time(1), Span::secs(11));
@@ -76,7 +76,7 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
 
     // n2 is configured to reach n0 at the address of n1, and n1 answers with its own id.
     let address = high.peers.listener().address().unwrap();
-    drop(other);
+    drop(third);
     let (own_listener, own_address) = listener();
     let mut misconfigured = PeerSide::new(2, &[(NodeId(0), address), (NodeId(2), own_address)].into(), own_listener);
     let mut now = Time(1);

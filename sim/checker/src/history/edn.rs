@@ -23,7 +23,7 @@ pub enum Edn {
     Symbol(String),
     /// A vector, list or set.
     Items(Vec<Edn>),
-    /// A map in the order of the text.
+    /// A map, with its pairs in the order in which they are written.
     Map(Vec<(Edn, Edn)>),
 }
 
@@ -82,8 +82,8 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() { Ok(None) } else { self.form(0).map(Some) }
     }
 
-    /// Enters a vector or list if one begins here, so that its forms can be read one by one. Returns the closing
-    /// bracket.
+    /// Enters a vector or list if one begins here, so that its forms can be read one by one. Returns the bracket
+    /// that will close it.
     pub fn enter(&mut self) -> Result<Option<char>, HistoryError> {
         self.skip(0)?;
         Ok(match self.rest.as_bytes().first() {
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Leaves the entered vector or list if it ends here.
+    /// Leaves the entered vector or list if its closing bracket `close` comes next. Returns whether it did.
     pub fn leave(&mut self, close: char) -> Result<bool, HistoryError> {
         self.skip(0)?;
         let ends = self.rest.starts_with(close);
@@ -161,6 +161,7 @@ impl<'a> Reader<'a> {
                 self.advance(1);
                 self.items('}', depth).map(Edn::Items)
             }
+            // A tag, which is ignored.
             '#' => {
                 self.advance(1);
                 self.word();
@@ -182,13 +183,13 @@ impl<'a> Reader<'a> {
     fn items(&mut self, close: char, depth: usize) -> Result<Vec<Edn>, HistoryError> {
         self.advance(1);
         let mut items = Vec::new();
-        while !self.leave_at(close, depth)? {
+        while !self.leave_at_depth(close, depth)? {
             items.push(self.form(depth + 1)?);
         }
         Ok(items)
     }
 
-    fn leave_at(&mut self, close: char, depth: usize) -> Result<bool, HistoryError> {
+    fn leave_at_depth(&mut self, close: char, depth: usize) -> Result<bool, HistoryError> {
         self.skip(depth)?;
         self.leave(close)
     }

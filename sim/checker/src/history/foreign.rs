@@ -7,7 +7,7 @@
 //! ```
 //! A process has at most one pending operation. `:ok` means done, `:info` unknown, and `:fail` not done, whatever the
 //! reason. The exception is `:fail :cas` in a Jepsen log, which means that the condition was false. The value in the
-//! request of a read is ignored.
+//! `:invoke` event of a read is ignored.
 //!
 //! The initial state depends on the model: a register contains nil, a lock is free, and in the append model every key
 //! has an empty value. In all other models the store is empty.
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The text that precedes the operation in a line of a Jepsen log.
 const LOG_MARKER: &str = "jepsen.util - ";
-/// Maximum number of operations in one transaction.
+/// Maximum number of reads and writes in one transaction.
 const VERBS_MAX: usize = 10_000;
 
 /// The data model of a history.
@@ -92,12 +92,12 @@ impl Format {
 
 /// Parses a history in any of the formats. Format and model are detected unless given.
 pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<(History, Model), HistoryError> {
-    let mismatch = || HistoryError {
+    let unknown_format = || HistoryError {
         line: 1,
         why: "expected lines of JSON, EDN maps, or lines of a log with `jepsen.util -`, found none of these".into(),
     };
     let mut builder = Builder::default();
-    match format.or_else(|| Format::detect(text)).ok_or_else(mismatch)? {
+    match format.or_else(|| Format::detect(text)).ok_or_else(unknown_format)? {
         Format::Json => {
             let history: History = text.parse()?;
             let model = model.unwrap_or_else(|| detect_json_model(&history));
@@ -115,13 +115,13 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
 fn parse_jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     builder.is_jepsen_log = true;
     for (line, number) in text.lines().zip(1..) {
-        let Some((_, event)) = line.split_once(LOG_MARKER) else { continue };
+        let Some((_, event_text)) = line.split_once(LOG_MARKER) else { continue };
         let invalid = |why: &str| HistoryError { line: number, why: why.into() };
-        let mut reader = Reader::new(event, number);
+        let mut reader = Reader::new(event_text, number);
         let mut field = |what: &str| reader.read()?.ok_or_else(|| invalid(&format!("expected {what}, found the end")));
         let process = field("a process")?;
         if !matches!(process, Edn::Number(_)) {
-            // Events of the nemesis and of Jepsen itself are skipped.
+            // Events of Jepsen itself and of its nemesis, which injects faults, are skipped.
             continue;
         }
         let event = Event {
@@ -168,7 +168,7 @@ fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     }
 }
 
-/// One parsed line.
+/// One parsed event: a line of a Jepsen log, or an EDN map.
 struct Event<'a> {
     process: &'a Edn,
     kind: &'a Edn,
@@ -187,13 +187,14 @@ impl Event<'_> {
         self.key.map_or(Data::default(), data)
     }
 
-    fn pair(&self) -> Result<(&Edn, &Edn), HistoryError> {
+    fn expected_and_new_value(&self) -> Result<(&Edn, &Edn), HistoryError> {
         match self.value.items() {
             Some([expected, value]) => Ok((expected, value)),
             _ => Err(self.invalid(format!("expected two values such as [1 2], found {:.60}", self.value.content()))),
         }
     }
 
+    /// The reads and writes of a transaction, each as its name (such as `r` or `w`), key and value.
     fn micro_operations(&self) -> Result<Vec<(&str, Data, &Edn)>, HistoryError> {
         let invalid = || {
             self.invalid(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()))
@@ -217,7 +218,7 @@ impl Event<'_> {
             "exists" => Verb::Exists { key },
             "count" => Verb::Count,
             "cas" => {
-                let (expected, value) = self.pair()?;
+                let (expected, value) = self.expected_and_new_value()?;
                 Verb::Cas { key, expected: non_nil(expected), value: data(value) }
             }
             "acquire" => Verb::Cas { key, expected: None, value: "held".into() },
@@ -236,15 +237,15 @@ impl Event<'_> {
         self.micro_operations()?.into_iter().map(verb).collect()
     }
 
-    /// The answer of a completed operation.
+    /// The answers of a completed operation, one for each verb.
     fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<Answer>, HistoryError> {
-        let value = |value: &Edn| match non_nil(value) {
+        let read_answer = |value: &Edn| match non_nil(value) {
             Some(value) => Answer::Value { value, metadata: None },
             None => Answer::Missing,
         };
         let mismatch = |what: &str| self.invalid(format!("expected {what}, found {:.60}", self.value.content()));
         Ok(vec![match function {
-            "read" | "get" => value(self.value),
+            "read" | "get" => read_answer(self.value),
             "write" | "put" | "append" => Answer::Written { modified: None },
             "cas" | "acquire" => Answer::Swapped { modified: None },
             "release" => Answer::Deleted { found: true },
@@ -261,7 +262,7 @@ impl Event<'_> {
                 let micro = self.micro_operations()?;
                 let has_same_length = request.len() == micro.len();
                 let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
-                    Verb::Get { .. } => value(observed),
+                    Verb::Get { .. } => read_answer(observed),
                     _ => Answer::Written { modified: None },
                 });
                 return if has_same_length {
@@ -286,7 +287,9 @@ fn non_nil(value: &Edn) -> Option<Data> {
 #[derive(Default)]
 struct Builder {
     history: History,
+    /// For each process: the number of its pending operation, and the name of that operation's function.
     pending: BTreeMap<u64, (usize, String)>,
+    /// The names of all functions invoked so far, such as `read`.
     functions: BTreeSet<String>,
     /// Whether some get was answered with no value.
     has_missing_answer: bool,

@@ -36,9 +36,9 @@ process 2                      |--get: \"3\"--|
 }
 
 /// In EDN maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a Jepsen
-/// log it means that the condition was false.
+/// log, `:fail` of a cas means that the condition was false.
 #[test]
-fn failed_cas_means_false_condition_only_in_logs() {
+fn failed_cas_means_false_condition_only_in_jepsen_logs() {
     let events = [
         ["0", "invoke", "write", "3"],
         ["0", "ok", "write", "3"],
@@ -48,10 +48,10 @@ fn failed_cas_means_false_condition_only_in_logs() {
         ["2", "ok", "read", "3"],
     ];
     type Line = fn(&str, &str, &str, &str) -> String;
-    let write = |line: Line| events.iter().map(|[a, b, c, d]| line(a, b, c, d)).collect::<String>();
+    let render = |line: Line| events.iter().map(|[a, b, c, d]| line(a, b, c, d)).collect::<String>();
     let maps =
-        write(|process, kind, f, value| format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n"));
-    let log = write(|process, kind, f, value| format!("INFO  jepsen.util - {process}\t:{kind}\t:{f}\t{value}\n"));
+        render(|process, kind, f, value| format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n"));
+    let log = render(|process, kind, f, value| format!("INFO  jepsen.util - {process}\t:{kind}\t:{f}\t{value}\n"));
     let verdicts = [&maps, &log].map(|text| check(&read(text, None, None).unwrap().0).is_ok());
     assert_eq!(verdicts, [true, false]);
     // In EDN maps, a failed cas must not have taken effect.
@@ -85,8 +85,8 @@ fn parses_edn_maps_and_detects_model() {
         (lock("acquire") + &lock("release") + &lock("acquire"), Model::Lock, true),
         (lock("acquire") + &lock("acquire"), Model::Lock, false),
     ] {
-        let (history, found) = read(&text, None, None).unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!((found, check(&history).is_ok()), (model, is_legal), "{text}");
+        let (history, detected) = read(&text, None, None).unwrap_or_else(|error| panic!("{error}\n{text}"));
+        assert_eq!((detected, check(&history).is_ok()), (model, is_legal), "{text}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Corrects a history for the changes of unrecorded clients, such as clients that use locks.
+//! Corrects a history for changes that were made by clients it does not record, such as clients that use locks.
 
 use super::{Answer, Metadata, Outcome};
 
@@ -10,17 +10,17 @@ pub struct LeftOut {
 }
 
 impl LeftOut {
-    /// Records a change to a key: whether it existed before, and whether it exists now. Changes must come in order.
+    /// Records a change to a key: whether it existed before, and whether it exists now. Revisions must not decrease.
     pub fn add(&mut self, revision: u64, existed: bool, exists: bool) {
-        let before = self.revisions.last().map_or(0, |(_, keys)| *keys);
-        let keys = before + u64::from(exists) - u64::from(existed);
+        let keys_before = self.revisions.last().map_or(0, |(_, keys)| *keys);
+        let keys = keys_before + u64::from(exists) - u64::from(existed);
         match self.revisions.last_mut().filter(|(last, _)| *last == revision) {
             Some(last) => last.1 = keys,
             None => self.revisions.push((revision, keys)),
         }
     }
 
-    /// The number of recorded revisions up to this one.
+    /// The number of left-out revisions up to and including `revision`.
     fn count_up_to(&self, revision: u64) -> usize {
         self.revisions.partition_point(|(other, _)| *other <= revision)
     }

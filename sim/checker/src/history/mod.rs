@@ -38,7 +38,7 @@ pub enum Verb {
     Exists {
         key: Data,
     },
-    /// The number of keys.
+    /// Counts the keys.
     Count,
     /// One page of keys under `prefix`, starting at `from`, in order. Includes values unless `keys_only` is set.
     List {
@@ -53,7 +53,7 @@ pub enum Verb {
         key: Data,
         value: Data,
     },
-    /// Appends to the current value, or writes the given one if there is none. The Ios store does not support it.
+    /// Appends `value` to the key's value, or writes `value` if the key does not exist. The Ios store has no append.
     Append {
         key: Data,
         value: Data,
@@ -143,7 +143,7 @@ pub enum Answer {
     Swapped {
         modified: Option<u64>,
     },
-    /// Cas: the value was not as expected. Contains the revision of the key's latest write, if it is known.
+    /// Cas: the value was not as expected. `modified` is the revision of the key's latest write, if known.
     NotSwapped {
         modified: Option<u64>,
     },
@@ -239,7 +239,7 @@ impl History {
         &self.operations
     }
 
-    /// The number of events. Every event has a number below this.
+    /// The number of events. Events are numbered from 0, so every event's number is below this count.
     pub fn events(&self) -> u64 {
         self.events
     }
@@ -265,7 +265,7 @@ impl History {
         History { operations, events: self.events, initial: self.initial.clone() }
     }
 
-    /// Begins an operation. Returns the number that [`History::end`] needs.
+    /// Begins an operation. Returns its number, which is the `id` that [`History::end`] needs.
     pub fn invoke(&mut self, time: u64, process: u64, request: Vec<Verb>) -> usize {
         self.begin(time, process, request, false)
     }

@@ -3,7 +3,8 @@
 //! No other code of the checker uses the store, and this module uses only the store's encoding. The meaning of requests
 //! is defined independently in [`crate::linearize::model`].
 //!
-//! An empty store is at revision 1, but a history begins at revision 0. [`change_count`] converts revisions.
+//! An empty store is at revision 1, but a history begins at revision 0. [`change_count`] converts the store's
+//! revisions to those of a history.
 
 use super::{Answer, Metadata, Outcome, Verb};
 use bytes::Bytes;
@@ -17,14 +18,14 @@ use iosdb_store::{
 pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
     for verb in verbs {
-        let mut end = Vec::new();
+        let mut range_end = Vec::new();
         let operation = match verb {
             Verb::Get { key } => Operation::get(&key.0),
             Verb::Exists { key } => Operation::Range(Range { part: Part::Keys, ..Range::new(Keys::One(&key.0)) }),
             Verb::Count => Operation::count(Keys::ALL),
             Verb::List { prefix, limit, from, keys_only } => {
                 let part = if *keys_only { Part::Keys } else { Part::Entries };
-                let keys = Keys::with_prefix(&prefix.0, &from.0, &mut end);
+                let keys = Keys::with_prefix(&prefix.0, &from.0, &mut range_end);
                 Operation::Range(Range { limit: *limit, part, ..Range::new(keys) })
             }
             Verb::Put { key, value } => Operation::put(&key.0, &value.0),
@@ -59,7 +60,7 @@ pub fn decode_outcome(request: &[Verb], revision: Revision, reply: &[u8]) -> Res
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
         Reply::Refused(error) => vec![Answer::Error(error.to_string())],
-        // A brief reply has no answers to check.
+        // A retry gets a brief reply if the original was too long to cache. It has no answers to check.
         Reply::Brief(_) => return Ok(Outcome::Unknown),
     };
     Ok(Outcome::Done { revision: Some(revision), answers })

@@ -4,9 +4,9 @@
 //! {"event":"invoke","id":0,"process":3,"time":1200,"request":[{"put":{"key":"k","value":"v"}}]}
 //! {"event":"ok","id":0,"time":5100,"revision":7,"answers":[{"written":{"modified":7}}]}
 //! {"event":"fail","id":1,"time":5200}        not done
-//! {"event":"info","id":2,"time":5300}        unknown, like an operation without a second line
+//! {"event":"info","id":2,"time":5300}        unknown, as if the operation had no line for its end
 //! ```
-//! A read that may be answered from an earlier state also has `"stale":true` in its first line. Keys that exist from
+//! A read that may be answered from an earlier state also has `"stale":true` in its `invoke` line. Keys that exist from
 //! the beginning come first: `{"event":"initial","key":"k","value":"v"}`.
 //!
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
@@ -93,8 +93,8 @@ impl std::error::Error for HistoryError {}
 impl std::str::FromStr for History {
     type Err = HistoryError;
 
-    /// Parses the text format and skips empty lines. Ids may be any numbers, but each may begin only once and end at
-    /// most once.
+    /// Parses the text format and skips empty lines. Ids may be any numbers, but the operation with a given id may
+    /// begin only once and end at most once.
     fn from_str(text: &str) -> Result<History, HistoryError> {
         let mut history = History::new();
         let mut ids = std::collections::BTreeMap::new();

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::history::History;
 
-/// The checking methods that are allowed.
+/// Which layers may be used to order a component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
     /// The zones layer if it applies, otherwise the search.
@@ -29,6 +29,7 @@ pub enum OrderError {
 }
 
 /// Finds an order of operations that explains the observations. Also returns whether a search was needed.
+/// `budget` limits the steps of the search in each component.
 pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usize>, bool), OrderError> {
     let mut components = component::divide(history).map_err(OrderError::Undecided)?;
     let mut searched = false;

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 /// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
 /// undecided.
 const REPLY_BYTES_MAX: usize = 2 << 20;
-/// Stands for a missing key.
+/// Stands for "no number": no key, value, operation, group or class. The value of a key that does not exist is
+/// [`Values::missing`] instead.
 pub const NONE: u32 = u32::MAX;
 
 /// The observation and the effect of a verb on one key.
@@ -33,7 +34,7 @@ pub enum Action<'h> {
     Swap(u32, u32),
     /// Writes the second value if the current one equals the first.
     MaybeSwap(u32, u32),
-    /// Observes some value and removes it.
+    /// Observes that the key exists, and removes it.
     Remove,
 }
 
@@ -49,6 +50,7 @@ pub enum CompiledVerb<'h> {
     List { from: u32, to: u32, limit: u32, pairs: Vec<(u32, u32)>, more: bool },
 }
 
+/// An operation of a component, in interned form.
 #[derive(Clone, Debug)]
 pub struct Op {
     /// Its number in the history.
@@ -57,11 +59,11 @@ pub struct Op {
     pub earliest: u64,
     /// The event by which the operation must take effect; `u64::MAX` if it need not take effect.
     pub deadline: u64,
-    /// The range of its verbs in `verbs`.
+    /// The range of its verbs in [`Component::verbs`].
     pub verbs: (u32, u32),
     /// Whether the operation can modify the store.
     pub writes: bool,
-    /// Operations of the same class differ only in their times.
+    /// Writes of the same class differ only in their times. [`NONE`] if `writes` is false.
     pub class: u32,
     /// The key of a blind write: an operation that only writes one key and observes nothing. Otherwise [`NONE`].
     pub blind_write_key: u32,
@@ -122,8 +124,9 @@ struct Keys<'h> {
     names: Interner<'h>,
     /// A union-find forest: each key points towards the first one in its group.
     parents: Vec<u32>,
-    /// For each key, its group and its position there.
+    /// For each key, the number of its group.
     group: Vec<u32>,
+    /// For each key, its position within its group.
     position: Vec<u32>,
     prefixes: Vec<&'h Data>,
     has_count: bool,
@@ -162,7 +165,7 @@ impl<'h> Keys<'h> {
         number
     }
 
-    /// Joins the keys of an operation and returns one of them. A count has no key, and gets the history's first key.
+    /// Joins the keys of an operation and returns one of them. For a mere count, returns the history's first key.
     fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
         if let Outcome::Done { answers, .. } = &operation.outcome
             && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
@@ -267,7 +270,8 @@ impl<'h> Keys<'h> {
         groups
     }
 
-    fn index_of(&self, key: &Data) -> Option<u32> {
+    /// The position of a key within its group.
+    fn position_of(&self, key: &Data) -> Option<u32> {
         if let [(_, only)] = self.names.entries() {
             return (*only == &key.0[..]).then_some(0);
         }
@@ -313,18 +317,18 @@ fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut 
         match verb {
             Verb::Append { .. } => has_appends = true,
             Verb::Cas { key, expected: Some(expected), .. } => {
-                keys.index_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
+                keys.position_of(key).into_iter().for_each(|position| values.observe(position, &expected.0));
             }
             _ => {}
         }
         let Outcome::Done { answers, .. } = &operation.outcome else { continue };
         match (verb, answers.get(at)) {
             (Verb::Get { key }, Some(Answer::Value { value, .. })) => {
-                keys.index_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
+                keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
             }
             (Verb::List { keys_only: false, .. }, Some(Answer::List { pairs, .. })) => {
                 for (key, value, _) in pairs {
-                    keys.index_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
+                    keys.position_of(key).into_iter().for_each(|position| values.observe(position, &value.0));
                 }
             }
             _ => {}
@@ -350,6 +354,7 @@ impl<'h> Compiler<'_, 'h> {
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.verbs.push(CompiledVerb::Key(0, Action::Impossible));
         } else {
+            // The outcome is unknown and there is only one verb, so the search may leave out this verb by itself.
             let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
                 let compiled_verb = self.compiled_verb(
@@ -383,7 +388,8 @@ impl<'h> Compiler<'_, 'h> {
         if let Verb::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
-        let Some(key) = verb.key().map(|key| self.keys.index_of(key).expect("every key of a history is known")) else {
+        let Some(key) = verb.key().map(|key| self.keys.position_of(key).expect("every key of a history is known"))
+        else {
             return match answer {
                 Answer::Count(count) => CompiledVerb::Count(*count),
                 Answer::Unrecorded => CompiledVerb::Key(0, Action::Nothing),
@@ -427,7 +433,7 @@ impl<'h> Compiler<'_, 'h> {
         &mut self,
         prefix: &Data,
         limit: u32,
-        from: &Data,
+        first_key: &Data,
         keys_only: bool,
         answer: &'h Answer,
     ) -> CompiledVerb<'h> {
@@ -439,13 +445,13 @@ impl<'h> Compiler<'_, 'h> {
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];
         let names = self.keys.names.entries();
-        let is_in_range = |name: &[u8]| name.starts_with(&prefix.0) && *name >= from.0[..];
+        let is_in_range = |name: &[u8]| name.starts_with(&prefix.0) && *name >= first_key.0[..];
         let keys_in_range = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_in_range(names[*key].1));
         let positions = keys_in_range.map(|key| self.keys.position[key]);
         let (from, to) = positions.fold((NONE, 0), |(from, to), position| (from.min(position), to.max(position + 1)));
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
-            let Some(position) = self.keys.index_of(key).filter(|position| (from..to).contains(position)) else {
+            let Some(position) = self.keys.position_of(key).filter(|position| (from..to).contains(position)) else {
                 return CompiledVerb::Key(0, Action::Impossible);
             };
             listed.push((position, if keys_only { NONE } else { self.values.number(position, &value.0) }));

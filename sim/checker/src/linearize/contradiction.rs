@@ -1,12 +1,13 @@
 //! Reduces a history that is not linearizable to a few operations that contradict each other.
 //!
-//! Every step only removes constraints. An operation that changed nothing is left out. An operation that changed
-//! something gets an unknown outcome, so it might have taken effect at any time after its beginning. If the weaker
-//! history is not linearizable, neither is the original. A write with an unknown outcome is left out too if it makes no
-//! difference to the remaining operations ([`super::unseen`]). The remaining contradiction therefore holds for the
-//! whole history, whatever the other operations do. The naive layer, which shares no code with the search, confirms it.
+//! Every step *weakens* some operations, which only removes constraints. If such an operation changed nothing, it is
+//! left out. If it changed something, it gets an unknown outcome, so it might have taken effect at any time after its
+//! beginning. If the weaker history is not linearizable, neither is the original. A write with an unknown outcome is
+//! left out too if it makes no difference to the remaining operations ([`super::unseen`]). The remaining contradiction
+//! therefore holds for the whole history, whatever the other operations do. The naive layer, which shares no code with
+//! the search, confirms the contradiction.
 //!
-//! The result depends on the order in which operations are removed. Several orders are tried, and the smallest result
+//! The result depends on the order in which operations are weakened. Several orders are tried, and the smallest result
 //! is used.
 
 use super::{
@@ -46,7 +47,7 @@ pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     smallest.unwrap_or(base).finish(layer)
 }
 
-/// Which operations are removed first.
+/// Which operations are weakened first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RemoveFirst {
     Earliest,
@@ -101,7 +102,7 @@ impl<'h> Reduction<'h> {
         Self { history, inclusions: history.operations().iter().map(inclusion).collect(), work: 0 }
     }
 
-    /// Removes as much as possible, first in large groups, then one by one.
+    /// Weakens as many operations as possible, first in large groups, then one by one.
     fn reduce(&mut self, order: RemoveFirst) {
         let history = self.history;
         let mut chunk_size = self.inclusions.len().next_power_of_two();
@@ -143,6 +144,7 @@ impl<'h> Reduction<'h> {
         }
     }
 
+    /// The reduced history, and the numbers that its operations have in the original history.
     fn build(&self, inclusions: &[Inclusion]) -> (History, Vec<usize>) {
         let kept: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
         let unknown = |id: &usize| inclusions[*id] == Inclusion::Unknown;

@@ -5,8 +5,8 @@ use super::{
     values::Values,
 };
 
-/// A write is a *wildcard*, a possible source of any value, if appends can turn its value into more than this many
-/// observed values.
+/// A write is a *wildcard*, a possible source of any value, if appends can turn the written value into more than this
+/// many observed values.
 const REACHABLE_VALUES_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
@@ -15,14 +15,15 @@ pub struct Demand {
     pub required_readers: Vec<u32>,
     /// For each value: all operations that must observe it to have an effect.
     pub all_readers: Vec<u32>,
-    /// For each value: the operations that can write it, or write a prefix that appends can extend to it.
+    /// For each value: the operations that can write it, or write a prefix from which appends can produce it.
     pub producers: Vec<u32>,
     /// For each value: the latest begin event among its required readers.
     pub latest_reader_begin: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
-    /// For each operation: the offsets in `values` of its observed values, its written values, and its wildcard keys.
+    /// For each operation: where its observed values, its written values, and its wildcard keys start in `values`.
     ranges: Vec<[u32; 3]>,
+    /// These three lists of every operation, concatenated. The wildcard lists contain keys, not values.
     values: Vec<u32>,
     /// (value, deadline, operation) for each required reader of each value, sorted.
     reader_deadlines: Vec<(u32, u64, u32)>,
@@ -50,14 +51,14 @@ impl Demand {
         for (at, op) in component.ops.iter().enumerate() {
             written_keys.clear();
             let verbs = &component.verbs[op.verbs.0 as usize..op.verbs.1 as usize];
-            let begin = demand.values.len();
+            let reads_at = demand.values.len();
             verbs.iter().for_each(|compiled_verb| demand.add_reads(compiled_verb, &mut written_keys));
-            let middle = demand.values.len();
+            let writes_at = demand.values.len();
             verbs.iter().for_each(|compiled_verb| demand.add_writes(compiled_verb, &component.values));
-            let end = demand.values.len();
+            let wildcards_at = demand.values.len();
             verbs.iter().for_each(|compiled_verb| demand.add_wildcards(compiled_verb, &component.values));
-            demand.ranges.push([begin as u32, middle as u32, end as u32]);
-            for position in begin..middle {
+            demand.ranges.push([reads_at as u32, writes_at as u32, wildcards_at as u32]);
+            for position in reads_at..writes_at {
                 let value = demand.values[position] as usize;
                 if !op.is_unknown() {
                     demand.latest_reader_begin[value] = demand.latest_reader_begin[value].max(op.earliest);
@@ -73,7 +74,7 @@ impl Demand {
         demand
     }
 
-    /// Adds the values that a verb must observe, except those written earlier by the same operation.
+    /// Adds the values that a verb must observe, except for keys that the same operation has written earlier.
     fn add_reads(&mut self, compiled_verb: &CompiledVerb<'_>, written_keys: &mut Vec<u32>) {
         match compiled_verb {
             CompiledVerb::Key(key, action) => {
@@ -135,27 +136,29 @@ impl Demand {
         }
     }
 
-    /// Updates the counts when an operation takes effect, or when this is undone.
+    /// Updates the counts when an operation takes effect or, if `is_taken` is false, when that is undone.
+    /// `is_required` says whether the operation counts in `required_readers`.
     pub fn update_counts(&mut self, op: usize, is_taken: bool, is_required: bool) {
-        let [begin, middle, end] = self.ranges[op];
+        let [reads_at, writes_at, wildcards_at] = self.ranges[op];
         let next = self.ranges[op + 1][0];
         let adjust = |count: &mut u32| *count = if is_taken { *count - 1 } else { *count + 1 };
-        for position in begin..middle {
+        for position in reads_at..writes_at {
             let value = self.values[position as usize] as usize;
             adjust(&mut self.all_readers[value]);
             if is_required {
                 adjust(&mut self.required_readers[value]);
             }
         }
-        (middle..end).for_each(|position| adjust(&mut self.producers[self.values[position as usize] as usize]));
-        (end..next).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
+        (writes_at..wildcards_at)
+            .for_each(|position| adjust(&mut self.producers[self.values[position as usize] as usize]));
+        (wildcards_at..next).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
     /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
     /// no longer needs to observe a value. Passing `is_silent` as false undoes this.
     pub fn set_silent(&mut self, op: usize, is_silent: bool) {
-        let [begin, middle, _] = self.ranges[op];
-        for position in begin..middle {
+        let [reads_at, writes_at, _] = self.ranges[op];
+        for position in reads_at..writes_at {
             let required_readers = &mut self.required_readers[self.values[position as usize] as usize];
             *required_readers = if is_silent { *required_readers - 1 } else { *required_readers + 1 };
         }
@@ -163,18 +166,19 @@ impl Demand {
 
     /// The values that an operation writes.
     pub fn written_values(&self, op: usize) -> &[u32] {
-        let [_, middle, end] = self.ranges[op];
-        &self.values[middle as usize..end as usize]
+        let [_, writes_at, wildcards_at] = self.ranges[op];
+        &self.values[writes_at as usize..wildcards_at as usize]
     }
 
-    /// The value that an operation waits for, if only a write of exactly that value can provide it.
+    /// The value that an operation must observe, if it differs from the current value `state` and only a write of
+    /// exactly that value can provide it.
     pub fn awaited_value(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
-        let [begin, middle, _] = self.ranges[op];
-        let first = self.values[begin as usize..middle as usize].first().copied();
+        let [reads_at, writes_at, _] = self.ranges[op];
+        let first = self.values[reads_at as usize..writes_at as usize].first().copied();
         first.filter(|value| component.is_register && !self.has_appends && *value != state)
     }
 
-    /// Whether an operation must observe this value, but no operation can write it any more.
+    /// Whether some operation must observe this value, but no operation can write it any more.
     pub fn is_unsatisfiable(&self, values: &Values<'_>, value: u32) -> bool {
         let demanded = self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0);
         demanded
@@ -187,7 +191,7 @@ impl Demand {
         if self.is_register { 0 } else { values.key(value) as usize }
     }
 
-    /// Whether replacing `old` with `new` leaves an operation without the value that it must observe.
+    /// Whether replacing `old` with `new` leaves some operation without the value that it must observe.
     pub fn is_lost(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
         let lost = |value: u32| {
             self.required_readers.get(value as usize).is_some_and(|required_readers| *required_readers > 0)

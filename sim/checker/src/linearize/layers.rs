@@ -1,5 +1,6 @@
-//! Compares every layer with the naive one on small random histories without revisions, for every model. It uses
-//! linearizable histories and corrupted copies of them. Runs 20,000 histories, or the number in `IOS_HISTORIES`.
+//! Compares every layer with the naive one on small random histories without revisions, for every data model.
+//! It uses linearizable histories and corrupted copies of them. It runs 20,000 histories, or the number in the
+//! environment variable `IOS_HISTORIES`.
 
 use super::{
     blackbox::{self, Method, OrderError},
@@ -11,7 +12,7 @@ use crate::history::Data;
 /// Generates a request, given its sequence number.
 type RequestGenerator = fn(&mut Random, usize) -> Vec<Verb>;
 
-/// The models, each with a generator of requests.
+/// The data models, each with a generator of requests.
 const MODELS: [(&str, RequestGenerator); 6] = [
     ("register, few values", register),
     ("register, different values", unique_writes),
@@ -97,6 +98,7 @@ struct Tally {
     legal: u32,
     illegal: u32,
     undecided: u32,
+    /// How many of the histories the zones layer could decide.
     zones: u32,
 }
 
@@ -169,18 +171,18 @@ fn removing_unobservable_writes_keeps_the_verdict() {
         let _ = MUTATIONS[random.below(MUTATIONS.len())].apply(&mut sample, &mut random);
         let (history, _) = without_revisions(&sample).history();
         let unknown_percent = random.below(80);
-        let state = |operation: &Operation| match &operation.outcome {
+        let inclusion = |operation: &Operation| match &operation.outcome {
             Outcome::NotDone => Inclusion::Out,
             Outcome::Done { .. } if !random.percent(unknown_percent) => Inclusion::Whole,
             _ if operation.is_read() => Inclusion::Out,
             _ => Inclusion::Unknown,
         };
-        let original: Vec<Inclusion> = history.operations().iter().map(state).collect();
+        let original: Vec<Inclusion> = history.operations().iter().map(inclusion).collect();
         let mut reduced = original.clone();
         leave_out_unseen(&history, &mut reduced);
-        let is_legal = |state: &[Inclusion]| {
-            let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
-            let unknown: Vec<bool> = kept.iter().map(|id| state[*id] == Inclusion::Unknown).collect();
+        let is_legal = |inclusions: &[Inclusion]| {
+            let kept: Vec<usize> = (0..inclusions.len()).filter(|id| inclusions[*id] != Inclusion::Out).collect();
+            let unknown: Vec<bool> = kept.iter().map(|id| inclusions[*id] == Inclusion::Unknown).collect();
             naive::order(&history.weakened(&kept, &unknown)).is_ok()
         };
         let legal = is_legal(&original);

@@ -15,10 +15,10 @@
 //! For the zones and search layers, a history is divided into independent components with as few keys as possible.
 //! Each component is checked separately ([`blackbox`]).
 //!
-//! No layer is trusted when it accepts a history: [`certify`] replays its order against the model, the outcomes and
-//! real time. A rejection lists a few operations that contradict each other; if it comes from the zones or search
-//! layer, the list is shrunk, and the naive layer then confirms it. The verdict is *unknown* if every applicable layer
-//! has used up its budget.
+//! No layer is trusted when it accepts a history: [`certify`] replays the layer's order against the model, the
+//! outcomes and real time. A rejection lists a few operations that contradict each other; if it comes from the zones or
+//! search layer, the list is shrunk, and the naive layer then confirms the contradiction. The verdict is *unknown* if
+//! every applicable layer has used up its budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
 //! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
@@ -164,7 +164,7 @@ pub fn decide(history: &History) -> Verdict {
             let layer = if searched { Layer::Search } else { Layer::Zones };
             match certify(history, &order) {
                 Ok(()) => Verdict::Ok { layer, order },
-                // This layer ignores revisions, so its order might be wrong if the history has revisions.
+                // The zones and search layers ignore revisions, so their order might be wrong if the history has any.
                 Err(_) if has_revisions(history) => Verdict::Unknown { why: undecided },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
@@ -212,7 +212,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);
     let mut seen = vec![false; operations.len()];
-    let mut latest_begin: Option<usize> = None;
+    let mut last_begun: Option<usize> = None;
     for (position, &id) in order.iter().enumerate() {
         let operation = &operations[id];
         if std::mem::replace(&mut seen[id], true) {
@@ -229,21 +229,21 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
                 layer: Layer::Witness,
             });
         }
-        if let Some(before) = latest_begin.filter(|before| operations[*before].earliest() > operation.deadline()) {
+        if let Some(before) = last_begun.filter(|before| operations[*before].earliest() > operation.deadline()) {
             return Err(Illegal {
                 operations: vec![before, id],
                 why: REAL_TIME_VIOLATION.into(),
                 layer: Layer::Witness,
             });
         }
-        if latest_begin.is_none_or(|before| operations[before].earliest() < operation.earliest()) {
-            latest_begin = Some(id);
+        if last_begun.is_none_or(|before| operations[before].earliest() < operation.earliest()) {
+            last_begun = Some(id);
         }
         replay.step(id).map_err(|mismatch| mismatch.explain(history, &order[..position]))?;
     }
-    let left_out =
+    let missing_from_order =
         (0..operations.len()).find(|id| !seen[*id] && matches!(operations[*id].outcome, Outcome::Done { .. }));
-    match left_out {
+    match missing_from_order {
         Some(id) => Err(Illegal {
             operations: vec![id],
             why: "an operation that is done is not in the order".into(),
@@ -269,11 +269,12 @@ struct Replay<'a> {
 /// A point to which a replay can return.
 #[derive(Clone, Copy, Debug)]
 struct Savepoint {
+    /// The length of the undo log.
     changes: usize,
     revision: u64,
 }
 
-/// An operation whose outcome differs from the model's.
+/// An operation whose outcome differs from the model's, with the revision and the answers that the model gives.
 #[derive(Clone, Debug)]
 struct Mismatch {
     id: usize,

@@ -1,4 +1,4 @@
-//! The reference model: a key-value store with revisions, implemented from its description.
+//! The reference model: a key-value store with revisions, implemented from the description of the real store.
 //!
 //! It shares no code with the service that it checks. A register is a store with a single key.
 
@@ -24,7 +24,7 @@ struct KeyState {
     metadata: Metadata,
 }
 
-/// The state of a key before a change, used to undo it.
+/// The state of a key before a change, used to undo that change.
 #[derive(Clone, Debug)]
 pub struct Change {
     key: Data,
@@ -150,6 +150,7 @@ impl Store {
     }
 }
 
+/// Takes the space for one pair from `bytes_left`. Returns false, and takes nothing, if the pair does not fit.
 fn reserve(bytes_left: &mut usize, payload: usize) -> bool {
     match bytes_left.checked_sub(payload + PAIR_OVERHEAD) {
         Some(rest) => {
@@ -160,9 +161,9 @@ fn reserve(bytes_left: &mut usize, payload: usize) -> bool {
     }
 }
 
-/// Whether the recorded answers match those of the model. Revisions are compared only if `revisions` is set.
-pub fn fits(expected_answers: &[Answer], recorded: &[Answer], revisions: bool) -> bool {
-    if revisions {
+/// Whether the recorded answers match those of the model. Revisions are compared only if `has_revisions` is set.
+pub fn fits(expected_answers: &[Answer], recorded: &[Answer], has_revisions: bool) -> bool {
+    if has_revisions {
         return expected_answers == recorded;
     }
     let is_equal = |(expected, recorded): (&Answer, &Answer)| {

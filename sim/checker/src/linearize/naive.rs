@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of operations. Operations that are *not done* and reads with an unknown outcome do not count.
 pub const OPERATIONS_MAX: usize = 24;
+
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OrderError {
@@ -77,11 +78,11 @@ enum SearchResult {
 }
 
 impl Search<'_> {
-    /// Continues after the operations `taken` have taken effect.
+    /// Continues the search after the operations in `taken`, a bit set over `candidates`, have taken effect.
     fn explore(&mut self, taken: u32) -> SearchResult {
         let operations = self.replay.history.operations();
         let remaining = (0..self.candidates.len()).filter(|position| taken >> position & 1 == 0);
-        // An operation that begins after another one's end cannot come before it.
+        // An operation cannot come next if it begins after the end of another remaining operation.
         let deadline = remaining.clone().map(|position| operations[self.candidates[position]].deadline()).min();
         let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return SearchResult::Order };
         if self.order.len() > self.longest_order.len() {
@@ -111,7 +112,7 @@ impl Search<'_> {
         SearchResult::NoOrder
     }
 
-    /// The operations that could have followed the longest order, but did not fit.
+    /// The operations that real time allows directly after the longest order, but that did not fit there.
     fn illegal(&self) -> Illegal {
         let operations = self.replay.history.operations();
         let remaining = || self.candidates.iter().copied().filter(|id| !self.longest_order.contains(id));

@@ -40,15 +40,15 @@ pub fn draw(history: &History, operations: &[usize]) -> String {
         line.resize(from, ' ');
         let end_mark = if operation.deadline() == u64::MAX { '?' } else { '|' };
         let text: Vec<char> = format!("|--{}", label(operation)).chars().collect();
-        let width = to - from;
-        line.extend((0..width).map(|at| text.get(at).copied().unwrap_or('-')));
+        let bar_length = to - from;
+        line.extend((0..bar_length).map(|at| text.get(at).copied().unwrap_or('-')));
         line.push(end_mark);
     }
     let width = lines.keys().map(|(process, _)| process.to_string().len()).max().unwrap_or(0);
-    let line = |((process, _), line): (&(u64, usize), &Vec<char>)| {
+    let format_line = |((process, _), line): (&(u64, usize), &Vec<char>)| {
         format!("process {process:<width$}{}\n", line.iter().collect::<String>())
     };
-    lines.iter().map(line).collect()
+    lines.iter().map(format_line).collect()
 }
 
 /// The request and its answer in short form.

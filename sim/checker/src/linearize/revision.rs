@@ -13,9 +13,9 @@ use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// The budget for trying fillers: this many replay steps per operation in the history.
+/// The budget for trying fillers: this many replayed operations for each position in the order.
 const STEPS_PER_OPERATION: u64 = 64;
-/// The minimum budget in replay steps, for short histories.
+/// The minimum budget in replayed operations, for short histories.
 const STEPS_MIN: u64 = 100_000;
 
 /// The reason why no order was found.
@@ -34,9 +34,10 @@ pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     Search::new(history, steps).run()
 }
 
-/// A position in the order.
+/// What stands at one position in the order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
+    /// The number of an operation that is *done*.
     Known(usize),
     /// A revision that no answer claims, so a request with an unknown outcome created it.
     Gap(u64),
@@ -95,15 +96,15 @@ fn may_fill(operation: &Operation) -> bool {
 /// Checks the order of the operations with a known outcome against real time.
 fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     let operations = history.operations();
-    let mut latest: Option<usize> = None;
+    let mut last_begun: Option<usize> = None;
     for step in steps {
         let Step::Known(id) = *step else { continue };
-        if let Some(before) = latest.filter(|before| operations[*before].earliest() > operations[id].deadline()) {
+        if let Some(before) = last_begun.filter(|before| operations[*before].earliest() > operations[id].deadline()) {
             let why = format!("by their revisions, {REAL_TIME_VIOLATION}");
             return Err(Illegal { operations: vec![before, id], why, layer: Layer::Revision });
         }
-        if latest.is_none_or(|before| operations[before].earliest() < operations[id].earliest()) {
-            latest = Some(id);
+        if last_begun.is_none_or(|before| operations[before].earliest() < operations[id].earliest()) {
+            last_begun = Some(id);
         }
     }
     Ok(())
@@ -182,11 +183,11 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Fills a gap with the first candidate that changes the store. Candidates before position `from` are skipped.
+    /// Fills a gap with the first candidate that changes the store. The first `from` candidates are skipped.
     fn fill(&mut self, at: usize, revision: u64, from: usize, savepoint: Savepoint) -> bool {
         for filler in from..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
-            if self.is_used[id] || self.has_tried_equal(revision, filler) {
+            if self.is_used[id] || self.has_tried_same_request(revision, filler) {
                 continue;
             }
             let fits = self.replay.step(id).is_ok();
@@ -213,7 +214,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether an earlier unused candidate has the same request, so that trying this one as well is pointless.
-    fn has_tried_equal(&self, revision: u64, filler: usize) -> bool {
+    fn has_tried_same_request(&self, revision: u64, filler: usize) -> bool {
         let operations = self.replay.history.operations();
         let fillers = &self.fillers[&revision];
         let request = &operations[fillers[filler]].request;
@@ -279,7 +280,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // A gap without evidence tries an operation last if a gap with evidence might need that operation.
+    // For a gap without evidence, the operations that a gap with evidence might need are tried last.
     let mut fits_evidence = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
         ids.iter().for_each(|id| fits_evidence[*id] = true);

@@ -1,9 +1,10 @@
 //! The general search: just-in-time linearization (Lowe 2017), depth first.
 //!
-//! Events are processed in order. A choice is only needed when an operation ends before it has taken effect. Pending
-//! operations then take effect one by one, until the ending operation has taken effect too. Visited search states are
-//! stored as (event, state of the keys, pending operations in effect). The following rules reduce the number of
-//! choices; each is justified where it is applied:
+//! The beginnings and ends of operations (*events*) are processed in order. A choice is only needed at the end of an
+//! operation that has not taken effect yet. Pending operations then take effect one by one, until the ending operation
+//! has taken effect too. Visited search states are stored as (event, state of the keys, pending operations in effect).
+//! In the code, `state` alone is the state of the keys, and an operation is *taken* once it has taken effect. The
+//! following rules reduce the number of choices; each is justified where it is applied:
 //!
 //! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
 //! - *Absorbed writes are decided late.* A blind write is a write that observes nothing. If its key is overwritten
@@ -24,7 +25,7 @@ use super::{
     visited::Visited,
 };
 
-/// Maximum number of steps.
+/// Maximum number of steps in a search. A step tests one operation against one state.
 pub const STEPS_MAX: u64 = 40_000_000;
 /// Maximum size of the stored search states, in words.
 const WORDS_MAX: usize = 64 << 20;
@@ -56,8 +57,9 @@ enum UndoEntry {
 struct ChoicePoint {
     event: usize,
     state: u32,
+    /// The length of the undo log at this choice.
     undo_log: usize,
-    /// The range of this choice's entries in `candidates`, and the next one to try.
+    /// This choice's entries in `candidates` are `first..end`, and `next` is the next one to try.
     first: usize,
     next: usize,
     end: usize,
@@ -83,8 +85,8 @@ pub struct Search<'c, 'h> {
     /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
     /// operations.
     is_simple_register: bool,
-    /// Whether any operation observes something other than an exact value: that a key differs from some value, or which
-    /// keys exist, or how many.
+    /// Whether any operation observes something other than an exact value: that a key differs from some value, which
+    /// keys exist, or how many keys exist.
     observes_inequality: bool,
     /// Whether any writer has a precondition more complex than one particular value.
     has_complex_writers: bool,
@@ -93,13 +95,14 @@ pub struct Search<'c, 'h> {
     demand: Demand,
     undo_log: Vec<UndoEntry>,
     choice_points: Vec<ChoicePoint>,
-    /// Candidates of all choices; `u32::MAX` stands for a silent end.
+    /// Candidates of all choices, as (priority, operation). The operation `NONE` stands for a silent end.
     candidates: Vec<(u64, u32)>,
     visited: Visited,
     /// For each class of operations: the `collection_number` when it last had a candidate, and that candidate's index.
     class_candidates: Vec<(u32, u32)>,
     /// Incremented each time candidates are collected.
     collection_number: u32,
+    /// How often an operation was tested against a state. The budget limits this count.
     steps: u64,
     farthest_event: usize,
 }
@@ -168,7 +171,7 @@ impl<'c, 'h> Search<'c, 'h> {
         let mut event = 0;
         loop {
             event = self.advance_to_choice(event, state);
-            let Some(&end) = self.events.get(event) else { return SearchResult::Order(self.order()) };
+            let Some(&end_event) = self.events.get(event) else { return SearchResult::Order(self.order()) };
             if self.steps > budget || self.visited.words.len() > WORDS_MAX || self.space.is_full() {
                 return SearchResult::OverBudget;
             }
@@ -176,7 +179,7 @@ impl<'c, 'h> Search<'c, 'h> {
             let first = self.candidates.len();
             if !self.visited.check_and_insert(event, state, self.hash, [&self.taken, &self.silent, &self.known_outcome])
             {
-                self.collect_candidates((end & !END_BIT) as usize, state);
+                self.collect_candidates((end_event & !END_BIT) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
             let (undo_log, end) = (self.undo_log.len(), self.candidates.len());
@@ -195,7 +198,7 @@ impl<'c, 'h> Search<'c, 'h> {
     fn next_choice(&mut self) -> Option<(usize, u32)> {
         loop {
             let choice_point = self.choice_points.last_mut()?;
-            let (event, state, undo_log) = (choice_point.event, choice_point.state, choice_point.undo_log);
+            let (event, state, undo_log_len) = (choice_point.event, choice_point.state, choice_point.undo_log);
             if choice_point.next == choice_point.end {
                 self.candidates.truncate(choice_point.first);
                 self.choice_points.pop();
@@ -203,7 +206,7 @@ impl<'c, 'h> Search<'c, 'h> {
             }
             let (_, candidate) = self.candidates[choice_point.next];
             choice_point.next += 1;
-            self.undo(undo_log);
+            self.undo_to(undo_log_len);
             let next = match candidate {
                 NONE => self.end_silently((self.events[event] & !END_BIT) as usize, state),
                 op => self.perform(op as usize, state),
@@ -270,7 +273,7 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Collects the possible next steps when the operation `ending` ends before it has taken effect.
+    /// Collects the candidates for the choice at the end of the operation `ending`, which has not taken effect yet.
     fn collect_candidates(&mut self, ending: usize, state: u32) {
         let (word, bit) = word_and_bit(self.slot[ending]);
         let may_end_silently = self.silent[word] & bit != 0;
@@ -314,10 +317,10 @@ impl<'c, 'h> Search<'c, 'h> {
                 if can_wait && !absorbs && !self.is_wanted(state, next) {
                     continue;
                 }
-                // Of equal operations, the one with the earlier deadline goes first: the others can do the same later.
+                // Of equal operations, the one with the earliest deadline goes first: the others can do the same later.
                 // Operations count as equal only if both or neither may end silently.
-                let class = class as usize * 2 + is_silent as usize;
-                let (collected_in, at) = self.class_candidates[class];
+                let class_index = class as usize * 2 + is_silent as usize;
+                let (collected_in, at) = self.class_candidates[class_index];
                 if collected_in == self.collection_number {
                     let other = self.candidates[at as usize].1 as usize;
                     if (deadline, op) < (self.component.ops[other].deadline, other) {
@@ -325,7 +328,7 @@ impl<'c, 'h> Search<'c, 'h> {
                     }
                     continue;
                 }
-                self.class_candidates[class] = (self.collection_number, self.candidates.len() as u32);
+                self.class_candidates[class_index] = (self.collection_number, self.candidates.len() as u32);
                 self.candidates.push((self.priority(op, state, next, now), op as u32));
             }
         }
@@ -349,8 +352,8 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Whether any operation needs the state `to`, or needs the state to differ from `from`.
     fn is_wanted(&mut self, from: u32, to: u32) -> bool {
-        let appends = self.component.values.has_appends();
-        let wanted = |value: u32| match appends {
+        let has_appends = self.component.values.has_appends();
+        let is_needed = |value: u32| match has_appends {
             true => !self.component.values.is_junk(value),
             false => self.demand.all_readers[value as usize] > 0,
         };
@@ -358,7 +361,7 @@ impl<'c, 'h> Search<'c, 'h> {
         // counts as useful if it creates or deletes a key, or if any operation observes an inequality.
         let is_absent_key = |value: u32| !self.component.is_register && self.component.values.is_missing(value);
         let is_useful_change = |(old, new)| {
-            wanted(new)
+            is_needed(new)
                 || is_absent_key(old)
                 || is_absent_key(new)
                 || !self.component.is_register && self.observes_inequality
@@ -392,7 +395,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// The priority of a candidate; lower values are tried first. The best candidate is the only remaining producer of
     /// a value whose observers have all begun, because they can then all take effect at once. Otherwise the earliest
-    /// deadline of an observer decides.
+    /// deadline decides: the candidate's own, or that of an observer of its value.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
         if self.component.values.has_appends() {
@@ -494,10 +497,10 @@ impl<'c, 'h> Search<'c, 'h> {
         self.hash ^= mix(op as u64);
     }
 
-    fn undo(&mut self, length: usize) {
-        while self.undo_log.len() > length {
-            let Some(step) = self.undo_log.pop() else { return };
-            match step {
+    fn undo_to(&mut self, undo_log_len: usize) {
+        while self.undo_log.len() > undo_log_len {
+            let Some(entry) = self.undo_log.pop() else { return };
+            match entry {
                 UndoEntry::Begin(op) => {
                     let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.observers[word] &= !bit;
@@ -525,12 +528,12 @@ impl<'c, 'h> Search<'c, 'h> {
     /// marked.
     fn order(&self) -> Vec<usize> {
         let mut ended_silently = vec![false; self.component.ops.len()];
-        for step in &self.undo_log {
-            if let UndoEntry::SilentEnd(op) = step {
+        for entry in &self.undo_log {
+            if let UndoEntry::SilentEnd(op) = entry {
                 ended_silently[*op as usize] = true;
             }
         }
-        let took_effect = self.undo_log.iter().filter_map(|step| match step {
+        let took_effect = self.undo_log.iter().filter_map(|entry| match entry {
             UndoEntry::Take(op) => Some(*op),
             UndoEntry::Silent(op) => Some(*op).filter(|op| ended_silently[*op as usize]),
             _ => None,
@@ -550,7 +553,8 @@ fn pop_lowest_bit(word: &mut u64) -> Option<usize> {
     (bit < 64).then_some(bit as usize)
 }
 
-/// Beginnings and ends in order; ends have the top bit set. At equal event numbers, beginnings come before ends.
+/// Beginnings and ends in order; ends have the top bit set. If a beginning and an end have the same event number in the
+/// history, the beginning comes first.
 fn events(component: &Component<'_>) -> Vec<u32> {
     let mut begins: Vec<(u64, u32)> = (0..).zip(&component.ops).map(|(at, op)| (op.earliest, at)).collect();
     begins.sort_unstable();
@@ -567,7 +571,7 @@ fn events(component: &Component<'_>) -> Vec<u32> {
     events
 }
 
-/// Assigns each operation a slot that is unique while it is pending. Also returns the number of slots.
+/// Assigns each operation a slot that no other has while the operation is pending. Also returns the number of slots.
 fn slots(component: &Component<'_>, events: &[u32]) -> (Vec<u32>, usize) {
     let mut slot = vec![0; component.ops.len()];
     let (mut free, mut count) = (Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! Assigns a number to each state of a component, and caches the effect of each operation on them.
+//! Assigns a number to each state of a component, and caches the effect of each operation on each state.
 //!
 //! The state of a single key is its value. States of several keys are stored in one long list and numbered.
 
@@ -18,6 +18,7 @@ pub struct Space {
     states: Vec<u32>,
     /// A hash table of the state numbers.
     table: Vec<u32>,
+    /// The cached results of [`Space::step`], by (operation, state).
     transitions: BTreeMap<(u32, u32), Option<u32>>,
     scratch: Vec<u32>,
     is_register: bool,
@@ -60,10 +61,10 @@ impl Space {
         result
     }
 
-    /// The old and the new value of each key that differs.
+    /// The old and the new value of each key that differs between the states `from` and `to`.
     pub fn changes(&self, from: u32, to: u32) -> impl Iterator<Item = (u32, u32)> {
-        let (one, two) = if self.is_register { (&[][..], &[][..]) } else { (self.values(from), self.values(to)) };
-        let changed_values = one.iter().zip(two).map(|(one, two)| (*one, *two)).filter(|(one, two)| one != two);
+        let (old, new) = if self.is_register { (&[][..], &[][..]) } else { (self.values(from), self.values(to)) };
+        let changed_values = old.iter().zip(new).map(|(old, new)| (*old, *new)).filter(|(old, new)| old != new);
         (self.is_register && from != to).then_some((from, to)).into_iter().chain(changed_values)
     }
 
@@ -75,8 +76,8 @@ impl Space {
         let mut current = std::mem::take(&mut self.scratch);
         current.clear();
         current.extend_from_slice(self.values(state));
-        let (from, to) = component.ops[op].verbs;
-        let fits = (from..to).all(|compiled_verb| match &component.verbs[compiled_verb as usize] {
+        let (verbs_from, verbs_to) = component.ops[op].verbs;
+        let fits = (verbs_from..verbs_to).all(|verb_index| match &component.verbs[verb_index as usize] {
             CompiledVerb::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize])
             {
                 Some(value) => {
@@ -109,7 +110,7 @@ impl Space {
         }
     }
 
-    /// The number of the state in `scratch`.
+    /// The number assigned to the state in `scratch`. Assigns a new one if needed.
     fn intern(&mut self) -> u32 {
         let count = self.states.len() / self.key_count;
         if self.table.len() <= count * 2 {
@@ -159,8 +160,8 @@ fn apply<'h>(values: &mut Values<'h>, key: u32, action: Action<'h>, current: u32
         Action::ExpectNot(value) => (current != value).then_some(current),
         Action::Put(value) => Some(value),
         Action::Append(suffix) => Some(values.append(key, current, suffix)),
-        Action::Swap(seen, value) => (current == seen).then_some(value),
-        Action::MaybeSwap(seen, value) => Some(if current == seen { value } else { current }),
+        Action::Swap(expected, value) => (current == expected).then_some(value),
+        Action::MaybeSwap(expected, value) => Some(if current == expected { value } else { current }),
         Action::Remove => is_present(key, current).then(|| Values::missing(key)),
     }
 }

@@ -4,8 +4,8 @@
 //! the fewest unknown writes. Each of these writes is then *used*: before the key is written again, some operation
 //! observes the written value, or observes that the key differs from some other value. Therefore a write can be left
 //! out in three cases: nobody uses its value; it begins after every possible user has ended; or all uses can be covered
-//! by equal writes that began no later than it. Each use needs only one write, and a write that began earlier can
-//! replace a later one.
+//! by equal writes that began no later than it. The last case holds because each use needs only one write, and a write
+//! that began earlier can replace a later one.
 //!
 //! This covers keys that are read, written and swapped, with one verb in each operation. For keys with appends, it
 //! leaves out each append whose bytes occur in no observed value, and each put whose value is not a prefix of any
@@ -24,7 +24,8 @@ struct Access<'h> {
     is_unknown: bool,
     began: u64,
     deadline: u64,
-    /// The observed value. With `observes_mismatch`, the operation saw that the key does not have this value.
+    /// The observed value; `Some(None)` is a missing key. With `observes_mismatch`, the operation saw that the key does
+    /// not have this value.
     observes: Option<Option<&'h Data>>,
     observes_mismatch: bool,
     writes: Option<&'h Data>,
@@ -40,25 +41,25 @@ struct KeyAccesses<'h> {
 }
 
 /// Leaves out unknown writes that make no difference.
-pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
+pub fn leave_out_unseen(history: &History, inclusions: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, KeyAccesses<'_>> = BTreeMap::new();
-    for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Inclusion::Out) {
+    for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| inclusions[*id] != Inclusion::Out) {
         let has_one_verb = operation.request.len() == 1;
         for verb in &operation.request {
-            // A count or list request reads many keys.
+            // A count or list request reads many keys, so no write is left out of such a history.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
-            match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
+            match access(id, operation, verb, inclusions[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
                 Some(access) => key.accesses.push(access),
                 None => key.has_unsupported_operations = true,
             }
         }
     }
     for key in keys.values_mut().filter(|key| !key.has_unsupported_operations) {
-        let appends = key.accesses.iter().any(|access| access.appends);
-        while match appends {
-            true => key.leave_out_appends(state),
-            false => key.leave_out_unused(state),
+        let has_appends = key.accesses.iter().any(|access| access.appends);
+        while match has_appends {
+            true => key.leave_out_appends(inclusions),
+            false => key.leave_out_unused(inclusions),
         } {}
     }
 }
@@ -97,14 +98,14 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, is_unknown: b
 
 impl<'h> KeyAccesses<'h> {
     /// Leaves out unused writes. Returns whether there were any.
-    fn leave_out_unused(&mut self, state: &mut [Inclusion]) -> bool {
+    fn leave_out_unused(&mut self, inclusions: &mut [Inclusion]) -> bool {
         let mismatches = || self.accesses.iter().filter(|access| access.observes_mismatch);
         let (mismatch_count, last_mismatch_deadline) =
             (mismatches().count(), mismatches().map(|access| access.deadline).max().unwrap_or(0));
-        let until = self.last_uses(last_mismatch_deadline);
-        let mut uses: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
+        let last_uses = self.last_uses(last_mismatch_deadline);
+        let mut use_counts: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
         for access in self.accesses.iter().filter(|access| !access.observes_mismatch) {
-            access.observes.into_iter().for_each(|value| *uses.entry(value).or_default() += 1);
+            access.observes.into_iter().for_each(|value| *use_counts.entry(value).or_default() += 1);
         }
         let mentioned: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
         let mut equal_writes: BTreeMap<(Option<Option<&Data>>, Option<&Data>), usize> = BTreeMap::new();
@@ -112,17 +113,17 @@ impl<'h> KeyAccesses<'h> {
         // The accesses are sorted by start time.
         self.accesses.retain(|access| {
             let Some(value) = access.writes.filter(|_| access.is_unknown) else { return true };
-            // Values that no operation mentions are interchangeable, so they are counted together.
+            // Values that no operation reads or expects are interchangeable, so they are counted together.
             let value = Some(value).filter(|value| mentioned.contains(&Some(value)));
-            let last = value.map_or(last_mismatch_deadline, |value| {
-                until.get(&Some(value)).copied().unwrap_or(last_mismatch_deadline)
+            let last_use = value.map_or(last_mismatch_deadline, |value| {
+                last_uses.get(&Some(value)).copied().unwrap_or(last_mismatch_deadline)
             });
-            let uses_max = mismatch_count + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
+            let uses_max = mismatch_count + value.map_or(0, |value| use_counts.get(&Some(value)).copied().unwrap_or(0));
             let count = equal_writes.entry((access.observes, value)).or_default();
             *count += 1;
-            let is_kept = access.began <= last && *count <= uses_max;
+            let is_kept = access.began <= last_use && *count <= uses_max;
             if !is_kept {
-                state[access.id] = Inclusion::Out;
+                inclusions[access.id] = Inclusion::Out;
             }
             is_kept
         });
@@ -132,31 +133,31 @@ impl<'h> KeyAccesses<'h> {
     /// For each value: the last event at which it could be used, either directly or by a swap with an unknown outcome
     /// that turns it into another used value.
     fn last_uses(&self, last_mismatch_deadline: u64) -> BTreeMap<Option<&'h Data>, u64> {
-        let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
+        let mut last_uses: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {
             if let Some(value) = access.observes {
                 let direct_use = if access.is_unknown || access.observes_mismatch { 0 } else { access.deadline };
-                let until = until.entry(value).or_insert(last_mismatch_deadline);
-                *until = (*until).max(direct_use);
+                let last_use = last_uses.entry(value).or_insert(last_mismatch_deadline);
+                *last_use = (*last_use).max(direct_use);
             }
         }
         loop {
             let mut changed = false;
             for access in self.accesses.iter().filter(|access| access.is_unknown) {
                 let (Some(value), Some(written)) = (access.observes, access.writes) else { continue };
-                let indirect_use = until.get(&Some(written)).copied().unwrap_or(last_mismatch_deadline);
-                let until = until.entry(value).or_insert(last_mismatch_deadline);
-                changed |= *until < indirect_use;
-                *until = (*until).max(indirect_use);
+                let indirect_use = last_uses.get(&Some(written)).copied().unwrap_or(last_mismatch_deadline);
+                let last_use = last_uses.entry(value).or_insert(last_mismatch_deadline);
+                changed |= *last_use < indirect_use;
+                *last_use = (*last_use).max(indirect_use);
             }
             if !changed {
-                return until;
+                return last_uses;
             }
         }
     }
 
     /// For keys with appends: leaves out writes whose bytes occur in no observed value. Returns whether there were any.
-    fn leave_out_appends(&mut self, state: &mut [Inclusion]) -> bool {
+    fn leave_out_appends(&mut self, inclusions: &mut [Inclusion]) -> bool {
         if self
             .accesses
             .iter()
@@ -165,7 +166,7 @@ impl<'h> KeyAccesses<'h> {
             return false;
         }
         let reads = || self.accesses.iter().filter(|access| access.observes.is_some());
-        let last_read = reads().map(|access| access.deadline).max().unwrap_or(0);
+        let last_read_deadline = reads().map(|access| access.deadline).max().unwrap_or(0);
         let seen: BTreeSet<&[u8]> =
             reads().filter_map(|access| access.observes.flatten()).map(|value| &value.0[..]).collect();
         // A long value is assumed to contain everything, because searching it would take too long.
@@ -182,11 +183,12 @@ impl<'h> KeyAccesses<'h> {
                 true => seen.iter().any(|value| contains(value, &written.0)),
                 false => seen.iter().any(|value| value.starts_with(&written.0)),
             };
-            // An empty append creates a missing key.
-            let is_kept =
-                !has_no_reads && access.began <= last_read && (is_seen || access.appends && written.0.is_empty());
+            // An empty append has an effect too: it creates the key if the key is missing.
+            let is_kept = !has_no_reads
+                && access.began <= last_read_deadline
+                && (is_seen || access.appends && written.0.is_empty());
             if !is_kept {
-                state[access.id] = Inclusion::Out;
+                inclusions[access.id] = Inclusion::Out;
             }
             is_kept
         });

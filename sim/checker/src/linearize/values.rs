@@ -1,8 +1,8 @@
 //! Represents values as numbers, so that values which no operation can distinguish share one number.
 //!
 //! The observable values of a key are known beforehand: the results of reads, and the expected values of
-//! compare-and-swap. Any other value is *junk*, unless appends can turn it into one of these. With appends, a value is
-//! represented by a range in the sorted list of observed values: all those that have it as a prefix.
+//! compare-and-swap. Any other value is *junk*, unless appends can turn it into an observable one. With appends, a
+//! value is represented by a range in the sorted list of observed values: all those that have it as a prefix.
 
 use super::space::mix;
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ impl<'a> Interner<'a> {
 fn hash(namespace: u32, bytes: &[u8]) -> u64 {
     let seed = u64::from(namespace) << 8 | bytes.len() as u64;
     match bytes.len() {
-        0..=8 => mix(bytes.iter().fold(seed, |number, byte| number.rotate_left(8) ^ u64::from(*byte))),
+        0..=8 => mix(bytes.iter().fold(seed, |word, byte| word.rotate_left(8) ^ u64::from(*byte))),
         _ => mix(seed ^ xxhash_rust::xxh3::xxh3_64(bytes)),
     }
 }
@@ -86,6 +86,7 @@ pub struct Values<'a> {
     sorted: Vec<Vec<&'a [u8]>>,
     /// Values other than missing and junk, by number.
     nodes: Vec<Node>,
+    /// The value number of each node, by its (key, from, length).
     numbers: BTreeMap<(u32, u32, u32), u32>,
     /// The numbers of the observed values, in the order of `sorted`.
     observed_numbers: Vec<Vec<u32>>,
@@ -144,7 +145,7 @@ impl<'a> Values<'a> {
         &self.observed_numbers[key as usize]
     }
 
-    /// The current number of values; appends may add more.
+    /// How many values exist so far; appends may add more.
     pub fn count(&self) -> usize {
         let other_values = if self.has_appends { self.nodes.len() } else { self.observed.entries().len() };
         2 * self.key_count as usize + other_values

@@ -2,7 +2,7 @@
 
 use super::space::mix;
 
-/// The maximum number of states with the same hash that are compared.
+/// The maximum number of states in one hash chain that are compared.
 const CHAIN_MAX: u32 = 64;
 /// Stands for a missing state.
 const NONE: u32 = u32::MAX;
@@ -11,9 +11,10 @@ const NONE: u32 = u32::MAX;
 pub struct Visited {
     /// The size of a bit set in words.
     words_per_set: usize,
-    /// For each state: event and key state, operations in effect, and operations that may end silently.
+    /// For each search state: one word with the event and the state of the keys, then the bit sets of the operations in
+    /// effect and of those that may end silently.
     pub words: Vec<u64>,
-    /// For each state: the previous state in its hash chain, and its own hash.
+    /// For each state: the previous state in its hash chain, and the hash of the state itself.
     chain: Vec<(u32, u64)>,
     table: Vec<u32>,
 }
@@ -25,12 +26,12 @@ impl Visited {
     }
 
     /// Whether a visited state equals or dominates this one; if not, stores this one. `sets` holds three bit sets: the
-    /// operations in effect, those that may end silently, and those with a known outcome. `hash` covers the operations
-    /// that are in effect and have a known outcome.
-    pub fn check_and_insert(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
+    /// operations in effect, those that may end silently, and those with a known outcome. `taken_hash` covers the
+    /// operations that are in effect and have a known outcome.
+    pub fn check_and_insert(&mut self, event: usize, key_state: u32, taken_hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
-        let position = (event as u64) << 32 | u64::from(state);
-        let hash = mix(hash ^ mix(position));
+        let position = (event as u64) << 32 | u64::from(key_state);
+        let hash = mix(taken_hash ^ mix(position));
         let mut at = self.table[hash as usize & (self.table.len() - 1)];
         for _ in 0..CHAIN_MAX {
             if at == NONE {
@@ -52,12 +53,12 @@ impl Visited {
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.words_per_set;
         let words = &self.words[at as usize * size..][..size];
-        let (other_taken, other_silent) = words[1..].split_at(self.words_per_set);
+        let (stored_taken, stored_silent) = words[1..].split_at(self.words_per_set);
         words[0] == position
             && (0..self.words_per_set).all(|word| {
-                (taken[word] ^ other_taken[word]) & known[word] == 0
-                    && other_taken[word] & !taken[word] == 0
-                    && silent[word] & !other_silent[word] == 0
+                (taken[word] ^ stored_taken[word]) & known[word] == 0
+                    && stored_taken[word] & !taken[word] == 0
+                    && silent[word] & !stored_silent[word] == 0
             })
     }
 

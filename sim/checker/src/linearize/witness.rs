@@ -7,8 +7,8 @@
 use super::Replay;
 use crate::history::{History, Outcome};
 
-/// Inserts each finished operation that is not in `executed` at the position that its revision implies. It tries no
-/// other order; [`super::certify`] decides whether the result is valid.
+/// Inserts each finished operation that is not in `executed` at the position that its revision implies. No other
+/// order is tried; [`super::certify`] decides whether the result is valid.
 pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     let operations = history.operations();
     let mut reads = unlogged(history, executed).into_iter().peekable();

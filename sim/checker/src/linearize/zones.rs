@@ -1,13 +1,13 @@
 //! A polynomial check for a single key with unique values, after Gibbons and Korach, *Testing shared memories* (1997).
 //!
-//! A write and the reads of its value form a *cluster* (the paper's term for such a group), because no other write can
-//! come between them. The cluster's *zone* is the interval between the earliest end and the latest beginning of its
+//! A write and the reads of its value form a group, because no other write can come between them. The paper calls such
+//! a group a *cluster*. Its *zone* is the interval between the earliest end and the latest beginning of its
 //! operations. If the end comes first, this is a *forward* zone, during which the key holds the value. Otherwise it is
 //! a *backward* zone, and all operations of the cluster can take effect at any one moment in it. An order exists if and
 //! only if no read ends before its write begins, no two forward zones overlap, and no backward zone lies within a
 //! forward one.
 //!
-//! A write with an unknown outcome never ends. If nobody observed its value, it is ignored.
+//! A write with an unknown outcome never ends. Such a write is ignored if nobody observed its value.
 
 use super::component::{Action, CompiledVerb, Component, NONE};
 
@@ -37,16 +37,16 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
             return Some(Err(vec![id(cluster.first), id(cluster.write)]));
         }
     }
-    let members = |cluster: &Cluster| {
-        let mut members: Vec<usize> =
+    let operation_ids = |cluster: &Cluster| {
+        let mut operation_ids: Vec<usize> =
             [cluster.write, cluster.first, cluster.last].into_iter().filter(|op| *op != NONE).map(id).collect();
-        members.sort_unstable();
-        members.dedup();
-        members
+        operation_ids.sort_unstable();
+        operation_ids.dedup();
+        operation_ids
     };
     let contradiction = |one: &Cluster, other: &Cluster| {
-        let mut both = members(one);
-        both.extend(members(other));
+        let mut both = operation_ids(one);
+        both.extend(operation_ids(other));
         both.sort_unstable();
         both.dedup();
         Some(Err(both))
@@ -96,30 +96,30 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     }
     let mut clusters = vec![Cluster::EMPTY; component.values.count()];
     clusters[component.initial[0] as usize].first_end = 0;
-    let mut initial_read = false;
-    let mut unseen = Vec::new();
+    let mut initial_was_read = false;
+    let mut junk_clusters = Vec::new();
     for (at, op) in (0u32..).zip(&component.ops) {
         let CompiledVerb::Key(_, action) = component.verbs[op.verbs.0 as usize] else { return None };
-        let (value, write) = match action {
+        let (value, is_write) = match action {
             Action::Expect(value) => (value, false),
             Action::Put(value) => (value, true),
             Action::Nothing => continue,
             _ => return None,
         };
-        let cluster = if write && component.values.is_junk(value) {
-            unseen.push(Cluster::EMPTY);
-            unseen.last_mut()?
+        let cluster = if is_write && component.values.is_junk(value) {
+            junk_clusters.push(Cluster::EMPTY);
+            junk_clusters.last_mut()?
         } else {
             &mut clusters[value as usize]
         };
-        if write {
+        if is_write {
             if cluster.write != NONE || value == component.initial[0] {
                 return None;
             }
             cluster.write = at;
         }
-        initial_read |= value == component.initial[0];
-        cluster.was_read |= !write;
+        initial_was_read |= value == component.initial[0];
+        cluster.was_read |= !is_write;
         if op.deadline < cluster.first_end {
             (cluster.first_end, cluster.first) = (op.deadline, at);
         }
@@ -128,7 +128,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
         }
     }
     let initial = component.initial[0] as usize;
-    if !initial_read {
+    if !initial_was_read {
         clusters[initial] = Cluster::EMPTY;
     }
     let orphan_read = |(value, cluster): (usize, &Cluster)| {
@@ -137,7 +137,7 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     if let Some(read) = clusters.iter().enumerate().find_map(orphan_read) {
         return Some(Err(read));
     }
-    clusters.extend(unseen);
+    clusters.extend(junk_clusters);
     Some(Ok(clusters))
 }
 
@@ -146,7 +146,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
-        if let Some(CompiledVerb::Key(_, Action::Expect(value) | Action::Put(value))) = first_part(component, op)
+        if let Some(CompiledVerb::Key(_, Action::Expect(value) | Action::Put(value))) = first_verb(component, op)
             && !component.values.is_junk(*value)
         {
             position[*value as usize] = at;
@@ -167,6 +167,6 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     order
 }
 
-fn first_part<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a CompiledVerb<'h>> {
+fn first_verb<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a CompiledVerb<'h>> {
     component.verbs.get(component.ops.get(op as usize)?.verbs.0 as usize)
 }

@@ -18,7 +18,7 @@ use iosdb_store::{
 
 /// An enum whose variants are coverage goals of a campaign.
 pub trait Kind {
-    /// The number of this variant among all variants below; `None` if the variant is not a coverage goal.
+    /// The position of this variant in the list of all variants that must occur; `None` if it is not a coverage goal.
     fn number(&self) -> Option<usize>;
 }
 
@@ -115,10 +115,10 @@ kinds! {
     Seal { Lazy Eager };
 }
 
-/// Number of variants in the first `enums` rows of the table.
-const fn variant_count(enums: usize) -> usize {
+/// Number of variants in the first `row_count` rows of the table.
+const fn variant_count(row_count: usize) -> usize {
     let (mut sum, mut row) = (0, 0);
-    while row < enums {
+    while row < row_count {
         sum += TABLE[row].1.len();
         row += 1;
     }
@@ -128,7 +128,7 @@ const fn variant_count(enums: usize) -> usize {
 /// Number of variants that must occur.
 pub const COUNT: usize = variant_count(TABLE.len());
 
-/// The names of the variants that must occur, in the order of their numbers.
+/// The names of the variants that must occur, in the order of [`Kind::number`].
 pub fn names() -> impl Iterator<Item = String> {
     TABLE.iter().flat_map(|(name, variants)| variants.iter().map(move |variant| format!("{name}::{variant}")))
 }

@@ -3,8 +3,8 @@
 
 use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 
-/// A key of a directive, and its boundary values. If a boundary is unreachable in a short run, or would only block
-/// progress, the most extreme useful value is listed instead.
+/// The settings of one scenario directive, each with its limits (boundary values). If a limit is unreachable in a short
+/// run, or does nothing but block progress, the most extreme useful value is listed instead.
 type Limits = &'static [(&'static str, &'static [&'static str])];
 
 pub const CLUSTER: Limits = &[
@@ -53,7 +53,7 @@ fn pairs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     limits.iter().flat_map(|(key, boundaries)| boundaries.iter().map(move |boundary| (*key, *boundary)))
 }
 
-/// The names of the limits, in the order of their numbers.
+/// The names of the limits, in the order of the positions that [`covered`] returns.
 pub fn names() -> impl Iterator<Item = String> {
     let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, boundary)| format!("{key}={boundary}"));
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)
@@ -65,5 +65,5 @@ pub fn covered(scenario: &Scenario) -> impl Iterator<Item = usize> {
     let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);
     let cluster = pairs(CLUSTER).map(move |(key, boundary)| cluster.get(key).as_deref() == Some(boundary));
     let workload = pairs(WORKLOAD).map(move |(key, boundary)| workload.get(key).as_deref() == Some(boundary));
-    nodes.chain(cluster).chain(workload).enumerate().filter(|(_, covered)| *covered).map(|(number, _)| number)
+    nodes.chain(cluster).chain(workload).enumerate().filter(|(_, covered)| *covered).map(|(position, _)| position)
 }

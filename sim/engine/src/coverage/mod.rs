@@ -1,8 +1,8 @@
 //! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
-//! There are three kinds of goals: situations, marked by `sometimes!` where they are detected; the variants of messages
-//! and options ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach each goal,
-//! and `sim covers` fails if a goal or a counter is never reached.
+//! The goals are: situations, marked by `sometimes!` where they are detected; the methods of etcd; the variants of
+//! messages and options ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach
+//! each goal, and `sim covers` fails if a goal is never reached or a counter stays at zero.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
 
@@ -164,7 +164,7 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// Number of situations, etcd methods, variants and limits together. They are numbered in this order.
+/// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LIMIT + limits::COUNT;
 const FIRST_METHOD: usize = Mark::ALL.len();
 const FIRST_KIND: usize = FIRST_METHOD + METHODS.len();
@@ -178,7 +178,7 @@ pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting")))
 }
 
-/// The situations, variants and limits that a run reached.
+/// The goals that a run reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Coverage([u64; GOAL_COUNT.div_ceil(64)]);
 
@@ -233,7 +233,7 @@ impl Coverage {
     }
 }
 
-/// The number of runs that reached each situation, variant and limit.
+/// The number of runs that reached each goal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CoverageCounts([u64; GOAL_COUNT]);
 
@@ -244,9 +244,9 @@ impl Default for CoverageCounts {
 }
 
 impl CoverageCounts {
-    pub fn add(&mut self, marks: &Coverage) {
+    pub fn add(&mut self, coverage: &Coverage) {
         for (number, runs) in self.0.iter_mut().enumerate() {
-            *runs += u64::from(marks.has(number));
+            *runs += u64::from(coverage.has(number));
         }
     }
 

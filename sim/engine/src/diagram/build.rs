@@ -34,8 +34,9 @@ pub struct Builder {
     views: Vec<View>,
     members: Vec<MemberState>,
     paused_since: BTreeMap<u8, u64>,
-    /// Disk operations that have not ended.
+    /// Disk operations that have not ended, each with its position in `diagram.writes`.
     writes: BTreeMap<(NodeId, IncarnationNumber, OpId), usize>,
+    /// Client operations that have not ended, by (client, number), each with its position in `diagram.operations`.
     operations: BTreeMap<(u8, u32), usize>,
     cuts: BTreeMap<u64, OpenCut>,
     /// The plan line that caused each cut.
@@ -47,7 +48,9 @@ pub struct Builder {
 }
 
 struct InFlight {
+    /// The position of the message in `diagram.messages`.
     position: usize,
+    /// How many copies are still in flight.
     copies: u8,
     held_since: Vec<u64>,
 }
@@ -59,7 +62,7 @@ struct OpenCut {
     links: Vec<(u8, u8)>,
 }
 
-/// The current state of a member.
+/// The states that a member is in, each with the time at which it began.
 #[derive(Default)]
 struct MemberState {
     down: Option<(u64, String)>,
@@ -137,8 +140,8 @@ impl Builder {
             | TraceEvent::Stopped { .. } => {
                 self.on_incarnation_event(at, event);
             }
-            TraceEvent::Paused { end } => drop(self.paused_since.entry(self.lane(*end)).or_insert(at)),
-            TraceEvent::Resumed { end } => self.end_pause(at, self.lane(*end)),
+            TraceEvent::Paused { end: endpoint } => drop(self.paused_since.entry(self.lane(*endpoint)).or_insert(at)),
+            TraceEvent::Resumed { end: endpoint } => self.end_pause(at, self.lane(*endpoint)),
             TraceEvent::NodeNote { node, note } => self.add_note(at, *node, note),
             TraceEvent::ClientNote { client, note } => {
                 let lane = self.nodes + client;
@@ -161,13 +164,13 @@ impl Builder {
             ends.resize(ends.len() + usize::from(message.copies), flying);
         }
         for node in 0..self.nodes {
-            self.end_states(end, NodeId(node));
+            self.end_view_states(end, NodeId(node));
             if let Some((from, text)) = self.members[usize::from(node)].down.take() {
-                self.span(node, LaneState::Down, (from, end), text, None);
+                self.add_span(node, LaneState::Down, (from, end), text, None);
             }
         }
-        for lane in std::mem::take(&mut self.paused_since) {
-            self.span(lane.0, LaneState::Paused, (lane.1, end), "paused".to_string(), None);
+        for (lane, since) in std::mem::take(&mut self.paused_since) {
+            self.add_span(lane, LaneState::Paused, (since, end), "paused".to_string(), None);
         }
         for node in 0..self.nodes {
             for disk in [false, true] {
@@ -185,15 +188,15 @@ impl Builder {
         self.diagram
     }
 
-    fn lane(&self, end: Endpoint) -> u8 {
-        match end {
+    fn lane(&self, endpoint: Endpoint) -> u8 {
+        match endpoint {
             Endpoint::Node(node) => node.0,
             Endpoint::Client(client) => self.nodes + client,
         }
     }
 
-    /// The number of a view, in order of first appearance. The views are sorted at the end.
-    fn view_number(&mut self, view: View) -> usize {
+    /// The position of a view in `views`, which is in order of first appearance. `sort_views` renumbers the views.
+    fn view_position(&mut self, view: View) -> usize {
         if let Some(position) = self.views.iter().rposition(|known| *known == view) {
             return position;
         }
@@ -204,13 +207,13 @@ impl Builder {
     fn sort_views(&mut self) {
         let mut order: Vec<usize> = (0..self.views.len()).collect();
         order.sort_by_key(|position| self.views[*position]);
-        let mut rank = vec![0; order.len()];
-        order.iter().enumerate().for_each(|(new, old)| rank[*old] = new);
+        let mut new_positions = vec![0; order.len()];
+        order.iter().enumerate().for_each(|(new, old)| new_positions[*old] = new);
         self.diagram.views = order.iter().map(|position| self.views[*position].to_string()).collect();
         let messages = self.diagram.messages.iter_mut().map(|message| &mut message.view);
         let spans = self.diagram.spans.iter_mut().map(|span| &mut span.view);
         let marks = self.diagram.marks.iter_mut().map(|mark| &mut mark.view);
-        messages.chain(spans).chain(marks).flatten().for_each(|view| *view = rank[*view]);
+        messages.chain(spans).chain(marks).flatten().for_each(|view| *view = new_positions[*view]);
     }
 
     fn on_message_event(&mut self, at: u64, event: &TraceEvent) {
@@ -225,7 +228,7 @@ impl Builder {
                     from: self.lane(*from),
                     to: self.lane(*to),
                     kind,
-                    view: subject.view.map(|view| self.view_number(view)),
+                    view: subject.view.map(|view| self.view_position(view)),
                     index: subject.index.map(|index| index.0),
                     sent: at,
                     text: truncated(text),
@@ -321,7 +324,7 @@ impl Builder {
         let (node, text) = match event {
             TraceEvent::Started { node, incarnation } => {
                 if let Some((from, text)) = self.members[usize::from(node.0)].down.take() {
-                    self.span(node.0, LaneState::Down, (from, at), text, None);
+                    self.add_span(node.0, LaneState::Down, (from, at), text, None);
                 }
                 return self.add_mark(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
             }
@@ -331,7 +334,7 @@ impl Builder {
             TraceEvent::Stopped { node } => (*node, "stopped cleanly".to_string()),
             other => unreachable!("{other:?} neither begins nor ends an incarnation"),
         };
-        self.end_states(at, node);
+        self.end_view_states(at, node);
         self.end_pause(at, node.0);
         for (key, position) in std::mem::take(&mut self.writes) {
             if key.0 == node {
@@ -345,24 +348,24 @@ impl Builder {
         self.members[usize::from(node.0)].down = Some((at, text));
     }
 
-    fn end_states(&mut self, at: u64, node: NodeId) {
+    fn end_view_states(&mut self, at: u64, node: NodeId) {
         let member = &mut self.members[usize::from(node.0)];
         let ended = [
             (LaneState::Follows, member.follows.take(), "has promised"),
             (LaneState::Stands, member.candidate.take(), "candidate for"),
             (LaneState::Leads, member.leads.take(), "leads"),
         ];
-        for (state, span, text) in ended {
-            if let Some((from, view)) = span {
-                let number = self.view_number(view);
-                self.span(node.0, state, (from, at), format!("{text} {view}"), Some(number));
+        for (state, begun, text) in ended {
+            if let Some((from, view)) = begun {
+                let position = self.view_position(view);
+                self.add_span(node.0, state, (from, at), format!("{text} {view}"), Some(position));
             }
         }
     }
 
     fn end_pause(&mut self, at: u64, lane: u8) {
         if let Some(from) = self.paused_since.remove(&lane) {
-            self.span(lane, LaneState::Paused, (from, at), "paused".to_string(), None);
+            self.add_span(lane, LaneState::Paused, (from, at), "paused".to_string(), None);
         }
     }
 
@@ -379,8 +382,8 @@ impl Builder {
         if let Some(view) = new_view {
             let before = member.follows.replace((at, view));
             let candidacy = member.candidate.take_if(|(_, candidacy)| *candidacy != view);
-            self.end_state(at, node, LaneState::Follows, before, "has promised");
-            self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
+            self.end_view_state(at, node, LaneState::Follows, before, "has promised");
+            self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
         }
         let member = &mut self.members[usize::from(node.0)];
         match note {
@@ -388,22 +391,22 @@ impl Builder {
             Note::Leading { view, .. } => {
                 let candidacy = member.candidate.take();
                 member.leads = Some((at, *view));
-                self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
+                self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             Note::SteppedDown { view, .. } => {
                 let led = member.leads.take_if(|(_, led)| led == view);
                 let candidacy = member.candidate.take_if(|(_, candidacy)| candidacy == view);
-                self.end_state(at, node, LaneState::Leads, led, "leads");
-                self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
+                self.end_view_state(at, node, LaneState::Leads, led, "leads");
+                self.end_view_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             _ => {}
         }
     }
 
-    fn end_state(&mut self, at: u64, node: NodeId, state: LaneState, span: Option<(u64, View)>, text: &str) {
-        if let Some((from, view)) = span {
-            let number = self.view_number(view);
-            self.span(node.0, state, (from, at), format!("{text} {view}"), Some(number));
+    fn end_view_state(&mut self, at: u64, node: NodeId, state: LaneState, begun: Option<(u64, View)>, text: &str) {
+        if let Some((from, view)) = begun {
+            let position = self.view_position(view);
+            self.add_span(node.0, state, (from, at), format!("{text} {view}"), Some(position));
         }
     }
 
@@ -433,12 +436,14 @@ impl Builder {
             }
             TraceEvent::CutEnded { block: None } => self.close_cuts(at, |_| true),
             TraceEvent::Healed { nodes } => {
-                let (nodes, members) = (*nodes, self.nodes);
-                let is_healed = |end: u8| end >= members || nodes.contains(NodeId(end));
+                let (healed, member_count) = (*nodes, self.nodes);
+                let is_healed = |lane: u8| lane >= member_count || healed.contains(NodeId(lane));
                 self.close_cuts(at, |cut| {
-                    cut.links.iter().all(|(a, b)| *a >= members || *b >= members || is_healed(*a) && is_healed(*b))
+                    cut.links
+                        .iter()
+                        .all(|(a, b)| *a >= member_count || *b >= member_count || is_healed(*a) && is_healed(*b))
                 });
-                for (node, disk) in nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
+                for (node, disk) in healed.iter().flat_map(|node| [(node, false), (node, true)]) {
                     self.end_slowdown(at, node, disk);
                 }
                 self.add_mark(at, None, "healed", 1, event.to_string());
@@ -483,7 +488,7 @@ impl Builder {
     fn end_slowdown(&mut self, at: u64, node: NodeId, disk: bool) {
         if let Some((from, by)) = self.slowdowns.remove(&(node, disk)) {
             let text = format!("{} slower by {by}", if disk { "disk" } else { "links" });
-            self.span(node.0, LaneState::Slow, (from, at), text, None);
+            self.add_span(node.0, LaneState::Slow, (from, at), text, None);
         }
     }
 
@@ -504,18 +509,18 @@ impl Builder {
 
     fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
         let Label { what, rank, text, index, view } = label;
-        let view = view.map(|view| self.view_number(view));
+        let view = view.map(|view| self.view_position(view));
         let (text, index) = (truncated(text.trim()), index.map(|index| index.0));
         self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
     }
 
-    fn span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
+    fn add_span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
         self.diagram.spans.push(Span { lane, what, from, to, text, view });
     }
 }
 
-/// The member that an action applies to, if it can be determined without the simulator's state. Isolations are left out
-/// because the cut itself is drawn.
+/// The member that an action applies to, if that is known without the simulator's state. The parameter `it` is the
+/// member that `Target::It` stands for. Isolations are left out because the cut itself is drawn.
 fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
     match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
         Target::Node(node) => Some(node),

@@ -56,7 +56,7 @@ pub fn note_label(note: &Note) -> Label {
     Label { what, rank, text: note.to_string(), index, view }
 }
 
-/// The label of a client's trace event; `None` if the client's connection events already show it.
+/// The label of a client's trace event; `None` if the client's connection events already show the event.
 pub fn client_note_label(note: &ClientNote) -> Option<Label> {
     let (what, rank, text) = match note {
         ClientNote::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),
@@ -74,7 +74,7 @@ pub fn client_note_label(note: &ClientNote) -> Option<Label> {
     Some(Label { what, rank, text, index: None, view: None })
 }
 
-/// The family that a message kind belongs to, which determines its colour.
+/// The family that a message kind belongs to, which determines the colour of such messages.
 pub fn family(kind: MessageKind) -> &'static str {
     match kind {
         MessageKind::PreVote

@@ -31,7 +31,7 @@ use model::Diagram;
 /// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_EVENTS_MAX: usize = 20_000;
 
-/// The part of a run to show.
+/// The part of a run to show. It is unrelated to the window of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
     /// Hides everything that ended before this time, in nanoseconds.
@@ -82,26 +82,26 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let total = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));
     retain_between(diagram, from, to);
-    let in_window = diagram.size();
-    if in_window > window.events_max {
+    let events_in_window = diagram.size();
+    if events_in_window > window.events_max {
         let mut ends = end_times(diagram);
         ends.sort_unstable_by_key(|end| std::cmp::Reverse(*end));
         from = ends[window.events_max] + 1;
         retain_between(diagram, from, to);
     }
     diagram.shown = (from.min(to), to);
-    let (omitted, millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
+    let (omitted, format_millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
     if omitted > 0 {
-        let why = if diagram.size() < in_window {
+        let why = if diagram.size() < events_in_window {
             format!("a page shows {} at most, and keeps the latest", window.events_max)
         } else {
             "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
             "Showing {} to {} of {}; {omitted} of {total} events are left out: {why}. See --from, --to and --most.",
-            millis(from),
-            millis(to),
-            millis(diagram.ended)
+            format_millis(from),
+            format_millis(to),
+            format_millis(diagram.ended)
         ));
     }
 }

@@ -47,7 +47,7 @@ pub struct Verdict {
     pub oracle: Option<&'static str>,
     /// The time of the violation.
     pub time: Option<u64>,
-    /// The expectation of the scenario, if it was not met.
+    /// What the scenario expected and what happened instead; `None` if its expectation was met.
     pub expected: Option<String>,
     pub digest: String,
     /// The number of events in the run.
@@ -58,14 +58,16 @@ pub struct Verdict {
 pub struct Lane {
     /// For example `n0` or `c0`.
     pub name: String,
+    /// Whether the lane belongs to a client, not to a member.
     pub client: bool,
 }
 
+/// A kind of message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Kind {
     /// The name used in scenarios.
     pub name: String,
-    /// The group that determines its colour.
+    /// The group of kinds that determines the colour of these messages.
     pub family: &'static str,
 }
 
@@ -96,7 +98,7 @@ pub struct CopyEnd {
     /// The time at which the copy arrived or was lost; the end of the run if it was still in flight.
     pub at: u64,
     pub how: CopyOutcome,
-    /// The time at which the copy began to wait for a paused receiver.
+    /// The time at which the copy began to wait, for a paused receiver or on a clogged link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The reason for a loss.
@@ -163,6 +165,7 @@ pub struct Mark {
     pub view: Option<usize>,
 }
 
+/// A disk operation of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Write {
     pub lane: u8,
@@ -171,7 +174,7 @@ pub struct Write {
     /// The time at which the write ended.
     pub to: u64,
     pub how: WriteStatus,
-    /// The journal facts that the write contains.
+    /// The kind of operation, its file, and the journal facts that it contains.
     pub text: String,
     /// The first log index that the write refers to.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -40,10 +40,10 @@ fn every_message_is_delivered_lost_or_in_flight() {
             TraceEvent::Lost { .. } => counts[2] += 1,
             _ => {}
         });
-        let (diagram, again) =
+        let (diagram, drawn_outcome) =
             diagram(&mut World::default(), "", "", &scenario, Window { events_max: usize::MAX, ..Window::default() });
-        assert_eq!(outcome, again, "seed {seed}: drawing does not affect the run");
-        let ends = |how| diagram.messages.iter().flat_map(|one| &one.ends).filter(|end| end.how == how).count();
+        assert_eq!(outcome, drawn_outcome, "seed {seed}: drawing does not affect the run");
+        let ends = |how| diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.how == how).count();
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
             assert!(!message.ends.is_empty() && message.end_time() <= diagram.ended, "{message:?}");
@@ -68,13 +68,13 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     assert_eq!((down.lane, down.from, down.to), (1, 400_000_000, 500_000_000));
     for span in &diagram.spans {
         assert!(span.from <= span.to && span.to <= diagram.ended, "{span:?}");
-        let excluded_by_span = |other: &&model::Span| {
+        let must_not_overlap = |other: &&model::Span| {
             span.what == LaneState::Down
                 && other.what != LaneState::Down
                 && other.what != LaneState::Slow
                 && other.lane == span.lane
         };
-        for other in diagram.spans.iter().filter(excluded_by_span) {
+        for other in diagram.spans.iter().filter(must_not_overlap) {
             assert!(other.to <= span.from || span.to <= other.from, "{other:?} while {span:?}");
         }
     }

@@ -9,8 +9,9 @@
 //! - a journal position is replaced by its distance from the durable position;
 //! - a retry count is capped at the value beyond which more retries change nothing.
 //!
-//! A mistake here would hide behaviour. So the search takes samples of merged nodes, feeds the same events to both
-//! nodes of each pair, and compares the results ([`super::search::Search::check`]).
+//! A mistake here would merge nodes that behave differently, and so hide behaviour. Therefore the search takes
+//! samples of merged nodes, feeds the same events to both nodes of each pair, and compares the results
+//! ([`super::search::Search::check`]).
 
 use super::tables::FETCHES_MAX;
 use iosdb_core::{Span, Time};
@@ -47,7 +48,7 @@ const STALLS_MAX: u64 = 2;
 /// further crash is possible.
 pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value_len(&text[start..])]);
-    let durable = (number(journal, "synced"), number(journal, "durable_changes"));
+    let durable = (numeric_field(journal, "synced"), numeric_field(journal, "durable_changes"));
     Canonicalizer { now, crash_free, journal, durable }.reduce(text)
 }
 
@@ -65,10 +66,10 @@ impl Canonicalizer<'_> {
         // The text up to `copied` is already processed.
         let (mut at, mut copied) = (0, 0);
         let bytes = text.as_bytes();
-        let is_word = |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        let is_word_byte = |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
         while at < bytes.len() {
             let start = at;
-            while is_word(at) {
+            while is_word_byte(at) {
                 at += 1;
             }
             if at == start {
@@ -100,12 +101,12 @@ impl Canonicalizer<'_> {
             "service" if is_field => Some(rest[..value_len(rest)].to_string()),
             "resent" if is_field => Some(capped_count(RETRANSMISSIONS_MAX, &rest[2..value_len(rest)])),
             "stalls" if is_field => Some(capped_count(STALLS_MAX, &rest[2..value_len(rest)])),
-            // The number of the latest request for missing entries.
+            // The sequence number of the latest request for missing entries.
             "counter" if is_field => Some(capped_count(FETCHES_MAX, &rest[2..value_len(rest)])),
             "withheld" if is_field => Some(self.withheld(&rest[..value_len(rest)])),
             "Ticket" => {
                 let ticket = &rest[..value_len(rest)];
-                let ahead = |name, durable| number(ticket, name).saturating_sub(durable);
+                let ahead = |name, durable| numeric_field(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
             _ if is_field && is_ignored(word, self.crash_free) => Some(String::new()),
@@ -147,7 +148,7 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     Some(&text[start..start + value_len(&text[start..])])
 }
 
-fn number(text: &str, name: &str) -> u64 {
+fn numeric_field(text: &str, name: &str) -> u64 {
     field(text, name).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 

@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 /// Maximum number of messages that are delivered to one pair of merged members.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the member that it was merged into, `into`. The error states the event after which they
-/// differ.
-pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
-    let summary = tables.summaries[into as usize];
+/// Compares `member` with the member that it was merged into, whose id is `kept_id`. The error states the event after
+/// which they differ.
+pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
+    let summary = tables.summaries[kept_id as usize];
     let local_events = [
         summary.next_view.map(EventCode::campaign),
         summary.accepts_write.then_some(EventCode::REQUEST),
@@ -27,11 +27,11 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
     let messages: Vec<u32> = messages.collect();
     // Each pair receives a different subset of the messages, so that all pairs together cover every message.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
-    let received = messages.iter().skip(into as usize % stride).step_by(stride);
-    let received = received.map(|message| tables.receive(into, *message));
+    let received = messages.iter().skip(kept_id as usize % stride).step_by(stride);
+    let received = received.map(|message| tables.receive(kept_id, *message));
     for code in local_events.into_iter().flatten().chain(received) {
         let event = tables.event(code);
-        let [one, other] = [&tables.members[into as usize], member].map(|member| tables.results(member, code, env));
+        let [one, other] = [&tables.members[kept_id as usize], member].map(|member| tables.results(member, code, env));
         if one.len() != other.len() || one.iter().zip(&other).any(|(one, other)| !is_alike(one, other)) {
             let text = format!("{} and a member merged into it differ after {event:?}", member.id());
             return Err(difference(&one, &other).map_or(text.clone(), |difference| format!("{text}: {difference}")));
@@ -41,15 +41,15 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
 }
 
 /// Checks that messages pruned for having no effect also have no effect in any later state of their receiver. `pruned`
-/// holds the steps in which they were pruned, in ascending order. Returns a message that does have an effect, if there
-/// is one.
+/// holds, in ascending order, the deliveries that had no effect: each key names a member state and a message. Returns a
+/// message that does have an effect later, if there is one.
 pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Option<u32> {
     let successors = tables.successors();
     let mut worklist: Vec<(u32, u32)> =
         pruned.iter().map(|key| ((key >> 32) as u32, EventCode(*key as u32).message())).collect();
     let mut seen: BTreeSet<(u32, u32)> = worklist.iter().copied().collect();
-    while let Some((member, message)) = worklist.pop() {
-        for next in successors.get(&member).into_iter().flatten().filter(|next| **next != member) {
+    while let Some((member_id, message)) = worklist.pop() {
+        for next in successors.get(&member_id).into_iter().flatten().filter(|next| **next != member_id) {
             if !seen.insert((*next, message)) {
                 continue;
             }

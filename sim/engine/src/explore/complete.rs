@@ -26,7 +26,7 @@ pub struct Explored {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
-    /// These steps violate a property. No shorter path does.
+    /// The steps of this trail violate a property. No shorter path does.
     Violated(Finding, Box<Trail>),
     /// No visited state violates a property. The numbers show how thoroughly the assumptions of the search were
     /// checked.

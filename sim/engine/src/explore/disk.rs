@@ -26,8 +26,8 @@ struct CompletedOperation {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// For each index, the last acceptance stored before the index was known to be committed. A restart
-    /// ignores later acceptances.
+    /// For each index, the last acceptance that was stored while the index was not yet known to be committed. A restart
+    /// ignores acceptances that were stored after that.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,
     commit_index: Index,

@@ -91,7 +91,7 @@ pub struct Environment {
     pub replacement: Option<Replacement>,
 }
 
-/// The membership change that an operator requests from n0, instead of a write at index 1.
+/// The membership change that an operator requests from n0. It takes the place of a client's write at index 1.
 #[derive(Clone, Debug)]
 pub struct Replacement {
     pub change: Change,
@@ -108,6 +108,7 @@ pub struct ExploredMember {
     disk: Disk,
     /// Disk operations in progress, in the order in which they were started.
     pending: VecDeque<(OpId, DiskAction)>,
+    /// What the member has ever accepted, committed, executed and promised. This is not a record of the journal.
     pub record: Record,
     /// Whether the member is the leader, according to its own trace events.
     pub is_leader: bool,
@@ -117,6 +118,7 @@ pub struct ExploredMember {
     crash_free: bool,
     /// The view of the member's latest candidacy in this incarnation.
     pub candidate_view: View,
+    /// The view of the pre-vote that the member has started, if any.
     pre_vote: Option<View>,
     pub finding: Option<Finding>,
     /// The member's trace events, if they are recorded.
@@ -181,7 +183,7 @@ impl ExploredMember {
         !self.pending.is_empty()
     }
 
-    /// Whether a client write is waiting for room in the window. Further writes would only enlarge the queued batch.
+    /// Whether a client write is waiting for room in the window. If so, more writes only enlarge the queued batch.
     pub fn has_queued_write(&self) -> bool {
         self.node.report().queued.used > 0
     }
@@ -206,12 +208,12 @@ impl ExploredMember {
                     sent.extend(to.iter().map(|to| (to, message.clone())));
                 }
                 Output::Disk { op, action } => {
-                    self.record_event(|member| member.written_event(op, &action));
+                    self.record_trace_event(|member| member.disk_submitted_event(op, &action));
                     self.pending.push_back((op, action));
                 }
                 Output::Note(note) => {
                     self.on_note(&note);
-                    self.record_event(|member| TraceEvent::NodeNote { node: member.id, note });
+                    self.record_trace_event(|member| TraceEvent::NodeNote { node: member.id, note });
                 }
                 Output::Fence(fault) => {
                     self.report_violation(Oracle::Health, format!("{} stops itself: {fault}", self.id))
@@ -228,8 +230,8 @@ impl ExploredMember {
                 return;
             }
             self.feed(Input::Wake, sent);
-            // Writes of the journal's id slots complete immediately: the search does not damage disks, so nothing
-            // depends on them.
+            // Writes of the journal's id slots complete immediately. Nothing depends on those slots, because the search
+            // does not damage disks.
             while let Some(position) = self.pending.iter().position(|(_, action)| is_seal(action)) {
                 self.complete(position, sent);
             }
@@ -237,10 +239,10 @@ impl ExploredMember {
         self.report_violation(Oracle::Health, format!("{} never becomes idle", self.id));
     }
 
-    /// Completes the operation at `position`.
+    /// Completes the disk operation at `position` in `pending`.
     fn complete(&mut self, position: usize, sent: &mut Vec<Sent>) {
         let (op, action) = self.pending.remove(position).expect("the operation is pending");
-        self.record_event(|member| TraceEvent::Synced {
+        self.record_trace_event(|member| TraceEvent::Synced {
             node: member.id,
             incarnation: member.incarnation_number(),
             op,
@@ -284,14 +286,14 @@ impl ExploredMember {
         self.trace.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    fn record_event(&mut self, event: impl FnOnce(&Self) -> TraceEvent) {
+    fn record_trace_event(&mut self, event: impl FnOnce(&Self) -> TraceEvent) {
         if let Some(mut trace) = self.trace.take() {
             trace.push(event(self));
             self.trace = Some(trace);
         }
     }
 
-    fn written_event(&self, op: OpId, action: &DiskAction) -> TraceEvent {
+    fn disk_submitted_event(&self, op: OpId, action: &DiskAction) -> TraceEvent {
         let (work, facts) = match action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => (DiskWork::Create, Vec::new()),
             DiskAction::Write { file, writes } => (DiskWork::Write, facts(*file, writes)),
@@ -351,7 +353,7 @@ impl ExploredMember {
 
     // ---- Events.
 
-    /// The possible results of an event.
+    /// The possible results of an event. A panic in the node is not caught.
     pub fn successors_unguarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { is_last_crash } = event {
             return self.crash_outcomes(*is_last_crash, env);
@@ -428,7 +430,7 @@ impl ExploredMember {
     /// and none has promised a view as high as `view`.
     fn campaign(&mut self, view: View, env: &Environment, sent: &mut Vec<Sent>) {
         self.pre_vote = None;
-        // A leader steps down first, and starts a pre-vote only after another timeout.
+        // Up to two timeouts pass: a leader steps down after the first, and starts a pre-vote only after the second.
         for _ in 0..2 {
             if self.pre_vote.is_none() {
                 self.sync(sent);
@@ -439,7 +441,7 @@ impl ExploredMember {
         let me = self.id;
         let others = || env.configs.iter().map(|config| config.node).filter(|peer| *peer != me);
         let promised = View { round: view.round - 1, node: NodeId(NodeId::LIMIT - 1) };
-        // A reply with a higher promise restarts the pre-vote for the next view.
+        // Each peer may reply twice, because a reply with a higher promise restarts the pre-vote for the next view.
         for peer in others().chain(others()) {
             if let Some(asked) = self.pre_vote.filter(|asked| *asked <= view && self.candidate_view < view) {
                 let message = PeerMessage::PreVoteReply { view: asked, missing_leader: true, promised };
@@ -522,10 +524,11 @@ impl ExploredMember {
             write!(text, "{:?}", self.disk.summary).expect("writing to a string cannot fail");
             for (_, action) in &self.pending {
                 if let DiskAction::Write { file, writes } = action {
-                    let half = writes.first().map(|(offset, _)| *offset > 0 && *file == FileId::Identity);
+                    let is_second_identity_half =
+                        writes.first().map(|(offset, _)| *offset > 0 && *file == FileId::Identity);
                     let mut facts = facts(*file, writes);
                     facts.retain(|fact| !matches!(fact, Fact::Slot { .. }));
-                    write!(text, "{half:?}{facts:?}").expect("writing to a string cannot fail");
+                    write!(text, "{is_second_identity_half:?}{facts:?}").expect("writing to a string cannot fail");
                 }
             }
         }

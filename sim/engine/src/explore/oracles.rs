@@ -1,4 +1,4 @@
-//! The oracles of the search. They check a state and all past acceptances, not the path to the state.
+//! The oracles of the search. They check a state, which includes all past acceptances, and not the path to that state.
 
 use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;
@@ -29,9 +29,9 @@ pub fn first_violation(members: &[&ExploredMember], quorums: &[QuorumSystem]) ->
         }
     }
     let committed = members.iter().flat_map(|member| member.record.committed.iter().map(|batch| (member.id(), batch)));
-    let not_chosen =
-        |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, known_digest)| known_digest != digest);
-    let found = committed.into_iter().find(|(_, (index, digest))| not_chosen(index, digest));
+    let is_not_chosen =
+        |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, chosen_digest)| chosen_digest != digest);
+    let found = committed.into_iter().find(|(_, (index, digest))| is_not_chosen(index, digest));
     let finding = found.map(|(node, (index, digest))| {
         (Oracle::Commit, format!("{node} has committed {digest} at index {index}, but no quorum has accepted it"))
     });

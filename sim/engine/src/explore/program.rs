@@ -11,8 +11,9 @@ use iosdb_core::{
 #[derive(Clone, Debug)]
 pub struct Program {
     pub(crate) service: AnyService,
-    /// A write for each index from 1 on; the list repeats for later indexes. If the list is empty, no session exists,
-    /// so no request is ever executed. The search then explores only the protocol, which has fewer states.
+    /// A write for each index from 1 on; the list repeats for later indexes. If the list is empty, clients write
+    /// in a session that does not exist, so no request is ever executed. The search then explores only the protocol,
+    /// which has fewer states.
     pub(crate) writes: Vec<Bytes>,
 }
 

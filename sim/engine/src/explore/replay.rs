@@ -1,4 +1,4 @@
-//! Runs a [`Trail`]: it takes one step at a time, with the same members and oracles as the search.
+//! Runs a [`Trail`], one step at a time, with the same members and oracles as the search.
 
 use super::{
     member::{Environment, Event, ExploredMember, Finding},
@@ -23,9 +23,11 @@ const STEP_NANOS: u64 = 1_000_000;
 pub struct Replay {
     members: Vec<ExploredMember>,
     env: Environment,
+    /// The maximum number of crashes in the trail.
     crashes: u8,
     /// All messages, in the order in which they were first sent, each with the number of deliveries.
     sent: Vec<(Message, u8)>,
+    /// How many steps were taken so far.
     steps: u64,
     trace: Vec<(Time, TraceEvent)>,
 }
@@ -54,13 +56,13 @@ impl Replay {
         self.trace.push((Time(self.steps * STEP_NANOS), event));
     }
 
-    /// Identifies a message for a step: its subject, and its position among messages with the same sender, receiver and
-    /// subject.
+    /// Identifies a message for a step: its subject, and its ordinal (from 1) among messages with the same sender,
+    /// receiver and subject.
     pub fn identify(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut matching = self.matching_positions(message.from, message.to, subject);
-        let nth = matching.position(|position| self.sent[position].0 == *message)?;
-        Some((subject, nth as u32 + 1))
+        let earlier_matches = matching.position(|position| self.sent[position].0 == *message)?;
+        Some((subject, earlier_matches as u32 + 1))
     }
 
     fn matching_positions(&self, from: NodeId, to: NodeId, subject: Subject) -> impl Iterator<Item = usize> {
@@ -97,12 +99,12 @@ impl Replay {
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
         let restarts = |member: &ExploredMember| member.incarnation().0 - 1;
-        let is_last = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
+        let is_last_crash = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
         self.record_event(TraceEvent::Crashed { node, power: true });
-        self.apply_event(node, &Event::Crash { is_last_crash: is_last }, variant)?;
+        self.apply_event(node, &Event::Crash { is_last_crash }, variant)?;
         let incarnation = self.members[position(node)].incarnation();
         for other in (0..self.members.len()).map(|id| NodeId(id as u8)).filter(|other| *other != node) {
-            self.apply_event(other, &Event::Restarted { peer: node, incarnation, is_last_crash: is_last }, 0)?;
+            self.apply_event(other, &Event::Restarted { peer: node, incarnation, is_last_crash }, 0)?;
         }
         Ok(())
     }
@@ -189,13 +191,13 @@ impl Trail {
         let setup = Setup { cluster, program, views: Vec::new(), indexes: u8::MAX, crashes: self.crashes };
         let mut replay = Replay::begin(&setup)?;
         let mut finding = None;
-        for (number, step) in self.steps.iter().enumerate() {
-            let found = replay.take_step(step).map_err(|error| format!("step {}: {error}", number + 1))?;
+        for (step_index, step) in self.steps.iter().enumerate() {
+            let found = replay.take_step(step).map_err(|error| format!("step {}: {error}", step_index + 1))?;
             if let Some(found) = found {
                 let (oracle, text) = found.clone();
                 let time = Time(replay.steps * STEP_NANOS);
                 replay.record_event(TraceEvent::Violated(Violation { oracle, time, text }));
-                finding = Some((number + 1, found));
+                finding = Some((step_index + 1, found));
                 break;
             }
         }

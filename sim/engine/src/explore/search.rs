@@ -3,6 +3,9 @@
 //! The states at each depth are divided among threads. The threads only read the tables. Missing entries are computed
 //! between the parallel passes, and inserted in a fixed order. So the result does not depend on the number of threads,
 //! and a violation is reached by a shortest path.
+//!
+//! A *step of a member* is one event in one state of that member; the tables hold its results. A *step of the cluster*
+//! is an edge of the search: one step of a member, or for a crash one step of every member.
 
 use super::{
     compare::{compare, wrongly_pruned},
@@ -24,12 +27,12 @@ use std::{
 
 /// The number of states expanded between two checks of the limits.
 const STATES_PER_BLOCK: usize = 1 << 16;
-/// The number of steps computed in one batch. It is limited because their results are large.
-const STEPS_PER_BATCH: usize = 1 << 12;
+/// The number of member steps that are computed together. It is limited because their results are large.
+const STEPS_PER_CHUNK: usize = 1 << 12;
 /// Limit on the number of merged members that are kept as samples for a later comparison.
 const MERGED_SAMPLES_MAX: usize = 400;
 
-/// A state of the cluster. Members and messages are stored as their ids in [`Tables`].
+/// A state of the cluster. The member states and the pool of sent messages are stored as their ids in [`Tables`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct ClusterState {
     members: [u32; MEMBERS_MAX],
@@ -52,9 +55,12 @@ struct Edge {
     step: u32,
 }
 
+/// A successor state that a thread has found. It is added to the search unless an equal state was added first.
 struct Candidate {
+    /// The hash of the whole state, not the [`Key`] of a step.
     key: u64,
     members: [u32; MEMBERS_MAX],
+    /// The hash of the pool, not its id.
     pool: u64,
     /// The messages of the pool, as a range of [`WorkerResult::messages`].
     messages: Range<usize>,
@@ -76,10 +82,11 @@ struct Successor<'a> {
 struct WorkerResult {
     candidates: Vec<Candidate>,
     messages: Vec<u32>,
+    /// Member steps that are not computed yet.
     missing: Vec<Key>,
     /// Messages that were pruned because they have no effect, each with the state of its receiver.
     pruned: Table<()>,
-    /// States whose expansion is deferred because some of their steps are not computed yet.
+    /// Positions in the block of the states whose expansion is deferred, because some of their steps are missing.
     deferred: Vec<u32>,
     found: Option<(Edge, Finding)>,
 }
@@ -138,7 +145,7 @@ pub struct Search {
     /// Kinds of messages that are never pruned.
     pub unprunable_kinds: BTreeSet<MessageKind>,
     pruned: Table<()>,
-    /// Samples of merged members, each with the id of the member that it was merged into.
+    /// Samples of merged member states, each with the id of the state that it was merged into.
     merged_samples: Vec<(u32, ExploredMember)>,
 }
 
@@ -176,15 +183,16 @@ impl Search {
     pub fn run(&mut self, should_stop: &dyn Fn(&Report) -> bool) -> Report {
         let mut report = Report::default();
         let mut level = Vec::from([self.root]);
-        self.seen.insert(self.key(&self.root.members, 0), ());
+        self.seen.insert(self.state_hash(&self.root.members, 0), ());
         self.edges.push(Edge { from: 0, step: 0 });
-        let mut first = 0;
+        let mut level_start = 0;
         while !level.is_empty() {
-            let mut next = Vec::new();
-            for (number, block) in level.chunks(STATES_PER_BLOCK).enumerate() {
-                let found = self.expand(block, first + (number * STATES_PER_BLOCK) as u32, &mut next);
+            let mut next_level = Vec::new();
+            for (block_index, block) in level.chunks(STATES_PER_BLOCK).enumerate() {
+                let found = self.expand(block, level_start + (block_index * STATES_PER_BLOCK) as u32, &mut next_level);
                 report.states = self.edges.len() as u64;
-                report.unexpanded_states = (level.len() - number * STATES_PER_BLOCK - block.len() + next.len()) as u64;
+                report.unexpanded_states =
+                    (level.len() - block_index * STATES_PER_BLOCK - block.len() + next_level.len()) as u64;
                 if let Some((edge, finding)) = found {
                     report.counterexample = Some((self.path(edge), finding));
                 }
@@ -192,8 +200,8 @@ impl Search {
                     return self.with_totals(report);
                 }
             }
-            first += level.len() as u32;
-            level = next;
+            level_start += level.len() as u32;
+            level = next_level;
             report.depth += u32::from(!level.is_empty());
         }
         self.with_totals(report)
@@ -221,7 +229,7 @@ impl Search {
         })
     }
 
-    /// Adds the successors of all states in `block`. The first state of the block has the number `first`.
+    /// Adds the new successors of all states in `block` to `next`. The first state of the block has the number `first`.
     fn expand(&mut self, block: &[ClusterState], first: u32, next: &mut Vec<ClusterState>) -> Option<(Edge, Finding)> {
         let mut positions: Vec<u32> = (0..block.len() as u32).collect();
         while !positions.is_empty() {
@@ -259,7 +267,7 @@ impl Search {
     fn compute(&mut self, mut missing: Vec<Key>) {
         missing.sort_unstable();
         missing.dedup();
-        for steps in missing.chunks(STEPS_PER_BATCH) {
+        for steps in missing.chunks(STEPS_PER_CHUNK) {
             let (tables, env) = (&self.tables, &self.env);
             let compute = |keys: &[Key]| keys.iter().map(|key| tables.compute(*key, env)).collect::<Vec<_>>();
             let results = in_parallel(self.jobs, steps, 8, compute);
@@ -276,13 +284,14 @@ impl Search {
         }
     }
 
-    /// Collects the successors of one state, unless some steps are not computed yet.
+    /// Collects the successors of one state, unless some steps are not computed yet. `number` identifies the state in
+    /// the whole search, and `position` in its block.
     fn add_successors(&self, state: &ClusterState, number: u32, position: u32, part: &mut WorkerResult) {
         let WorkerResult { candidates, messages, missing, pruned, deferred, found } = part;
         let (old_lens, mut finding) = ((candidates.len(), messages.len()), None);
-        let complete = self.steps(state, missing, pruned, &mut |next| {
+        let is_complete = self.visit_steps(state, missing, pruned, &mut |next| {
             let pool = pool_hash(next.messages);
-            let key = self.key(&next.members, pool);
+            let key = self.state_hash(&next.members, pool);
             if self.summaries(&next.members).any(|summary| summary.is_out_of_bounds) || self.seen.contains_key(&key) {
                 return;
             }
@@ -294,7 +303,7 @@ impl Search {
             messages.extend_from_slice(next.messages);
             candidates.push(Candidate { key, members: next.members, pool, messages: first..messages.len(), edge });
         });
-        if complete {
+        if is_complete {
             *found = found.take().or(finding);
         } else {
             candidates.truncate(old_lens.0);
@@ -305,7 +314,7 @@ impl Search {
 
     /// Calls `visit` for every step from `state` that changes something. If some steps are not computed yet, adds them
     /// to `missing` and returns false.
-    fn steps(
+    fn visit_steps(
         &self,
         state: &ClusterState,
         missing: &mut Vec<Key>,
@@ -313,10 +322,10 @@ impl Search {
         visit: &mut dyn FnMut(Successor),
     ) -> bool {
         let (tables, pool) = (&self.tables, &self.tables.pools[state.pool as usize]);
-        let (before, mut step, mut messages) = (missing.len(), 0, Vec::new());
+        let (missing_at_start, mut step, mut messages) = (missing.len(), 0, Vec::new());
         let member_count = usize::from(self.setup.cluster.nodes);
-        let mut try_step = |choices: &[(usize, EventCode)]| {
-            let unknown = choices.iter().map(|(member, code)| key(state.members[*member], *code));
+        let mut try_step = |events: &[(usize, EventCode)]| {
+            let unknown = events.iter().map(|(member, code)| key(state.members[*member], *code));
             let unknown = unknown.filter(|key| tables.step_of(*key).is_none());
             let missing_before = missing.len();
             missing.extend(unknown);
@@ -324,16 +333,16 @@ impl Search {
                 return;
             }
             let outcomes = |position: usize| {
-                let (member, code) = choices[position];
+                let (member, code) = events[position];
                 (member, tables.step(state.members[member], code).expect("missing steps have caused an early return"))
             };
-            // Only the first member in `choices` can have several results.
+            // Only the first member in `events` can have several results.
             for variant in 0..outcomes(0).1.len() {
                 step += 1;
                 let (mut members, mut needs_check) = (state.members, false);
                 messages.clear();
                 messages.extend_from_slice(&pool.messages);
-                for position in 0..choices.len() {
+                for position in 0..events.len() {
                     let (member, outcomes) = outcomes(position);
                     let outcome = &outcomes[if position == 0 { variant } else { 0 }];
                     members[member] = outcome.next;
@@ -354,14 +363,14 @@ impl Search {
                     already_checked || !self.can_prune(members[receiver], *message, missing, pruned)
                 });
                 messages.sort_unstable();
-                let choice = Choice { member: choices[0].0, code: choices[0].1, variant };
+                let choice = Choice { member: events[0].0, code: events[0].1, variant };
                 visit(Successor { step, choice, members, messages: &messages, needs_check });
             }
         };
         for (member, summary) in self.summaries(&state.members).enumerate() {
-            let view = summary.next_view.map(EventCode::campaign);
+            let campaign = summary.next_view.map(EventCode::campaign);
             let local_events = [
-                view,
+                campaign,
                 summary.accepts_write.then_some(EventCode::REQUEST),
                 summary.is_writing.then_some(EventCode::SYNC),
             ];
@@ -381,26 +390,26 @@ impl Search {
                 try_step(&[(member, EventCode::crash(is_last_crash))].into_iter().chain(others).collect::<Vec<_>>());
             }
         }
-        missing.len() == before
+        missing.len() == missing_at_start
     }
 
     /// Whether a message has no effect on arrival, now or later. Such messages are pruned, because they would multiply
     /// the number of states. [`Search::check`] tests the assumption that they never regain an effect.
-    fn can_prune(&self, member: u32, message: u32, missing: &mut Vec<Key>, pruned: &mut Table<()>) -> bool {
-        let (tables, summary) = (&self.tables, &self.tables.summaries[member as usize]);
-        let code = tables.receive(member, message);
-        let Some(outcomes) = tables.step(member, code) else {
-            missing.push(key(member, code));
+    fn can_prune(&self, member_id: u32, message: u32, missing: &mut Vec<Key>, pruned: &mut Table<()>) -> bool {
+        let (tables, summary) = (&self.tables, &self.tables.summaries[member_id as usize]);
+        let code = tables.receive(member_id, message);
+        let Some(outcomes) = tables.step(member_id, code) else {
+            missing.push(key(member_id, code));
             return false;
         };
-        let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
+        let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member_id && outcome.sent.is_empty());
         // Pending disk writes could change the message's effect. So could a crash, because the member must then relearn
         // what it held only in memory.
         let is_obsolete = !summary.is_writing
             && !self.unprunable_kinds.contains(&tables.kind(message))
             && (summary.crash_free || tables.is_obsolete(message, summary.promised));
         if has_no_effect && is_obsolete {
-            pruned.insert(key(member, code), ());
+            pruned.insert(key(member_id, code), ());
         }
         has_no_effect && is_obsolete
     }
@@ -415,8 +424,8 @@ impl Search {
         oracles::first_violation(&members, &self.env.quorums)
     }
 
-    fn key(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {
-        members.iter().fold(pool, |key, member| mix(key ^ u64::from(*member)))
+    fn state_hash(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {
+        members.iter().fold(pool, |hash, member| mix(hash ^ u64::from(*member)))
     }
 
     /// The steps from the initial state to the state that `edge` leads to.
@@ -428,7 +437,7 @@ impl Search {
         let (mut state, mut path) = (self.root, Vec::new());
         for edge in edges.into_iter().rev() {
             let mut taken = None;
-            self.steps(&state, &mut Vec::new(), &mut Table::default(), &mut |next| {
+            self.visit_steps(&state, &mut Vec::new(), &mut Table::default(), &mut |next| {
                 if next.step == edge.step {
                     taken = Some((next.choice, next.members, pool_hash(next.messages)));
                 }

@@ -27,11 +27,11 @@ pub struct Bounds {
     pub crashes: u8,
 }
 
-/// A cluster with bounds. The search covers all its behaviours.
+/// A cluster with bounds. The search covers all behaviours of the cluster within these bounds.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Members and their settings. Client settings are ignored. If there is a spare machine, it has already joined, and
-    /// an operator asks n0 to replace the last initial member with it.
+    /// an operator asks n0 to replace the last initial member with the spare.
     pub cluster: Cluster,
     /// The views for which members are allowed to campaign, in ascending order.
     pub views: Vec<View>,
@@ -61,10 +61,10 @@ impl fmt::Display for Setup {
 }
 
 impl Setup {
-    /// The set-ups that together cover every order in which `views` elections can happen. Symmetry reduction ignores
-    /// the names of members: the first candidate is n0, the next n1, and so on. No behaviour is missed as long as the
-    /// views have different rounds. Two views of the same round are ordered by member name, so such cases get their own
-    /// set-up.
+    /// The set-ups that together cover every order in which `bounds.views` elections can happen. Symmetry reduction
+    /// ignores the names of members: the first candidate is n0, the next new one n1, and so on. No behaviour is missed
+    /// as long as the views have different rounds. Two views of the same round are ordered by member name, so such
+    /// cases get their own set-up.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
@@ -138,21 +138,23 @@ impl Setup {
     }
 }
 
-/// Every order of `views` elections before and after the membership change. Only orders in which n0 is a candidate
-/// before the change are kept. Member names matter here, because n0 proposes the change and the last initial member
-/// leaves.
-fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
+/// Every order of `election_count` elections before and after the membership change. Only orders in which n0 is a
+/// candidate before the change are kept. Member names matter here, because n0 proposes the change and the last initial
+/// member leaves.
+fn orders_with_change(cluster: &Cluster, election_count: u8) -> Vec<Vec<View>> {
     let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
     // The first round of the new epoch belongs to the leader that ends the old epoch.
     let first_new_round = View::first_of(Epoch(1)).round + 1;
     let mut orders: Vec<Vec<View>> = Vec::from([Vec::new()]);
-    for _ in 0..views {
+    for _ in 0..election_count {
         let extensions = |order: Vec<View>| {
-            let last = order.last().map_or(0, |view| view.round);
-            let old =
-                before.iter().filter(|_| last < first_new_round).map(|node| View { round: last + 1, node: *node });
-            let new = after.iter().map(|node| View { round: last.max(first_new_round) + 1, node: *node });
+            let last_round = order.last().map_or(0, |view| view.round);
+            let old = before
+                .iter()
+                .filter(|_| last_round < first_new_round)
+                .map(|node| View { round: last_round + 1, node: *node });
+            let new = after.iter().map(|node| View { round: last_round.max(first_new_round) + 1, node: *node });
             old.chain(new).map(|view| [&order[..], &[view]].concat()).collect::<Vec<_>>()
         };
         orders = orders.into_iter().flat_map(extensions).collect();

@@ -1,8 +1,9 @@
-//! Interning tables of the search: members, messages, sets of messages, and the results of steps.
+//! Interning tables of the search: member states, messages, sets of messages, and the results of steps.
 //!
 //! A cluster has many states, but each member has few, so most steps have already been taken on another path. Each step
 //! is therefore computed once, and a state of the cluster is stored as a few ids. Ids are assigned in a fixed order,
-//! which does not depend on threads.
+//! which does not depend on threads. In the tables, a "member" is one state of a member, and a member id is the id of
+//! such a state, not a [`NodeId`].
 
 use super::{
     member::{Environment, Event, ExploredMember},
@@ -54,7 +55,7 @@ pub struct MemberSummary {
     pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
     pub is_writing: bool,
-    /// A client's write would get an index within the bounds.
+    /// If a client sent a write now, the write would get an index within the bounds.
     pub accepts_write: bool,
     pub is_leader: bool,
     /// No crash will follow.
@@ -85,14 +86,15 @@ pub struct Pool {
     pub messages: Box<[u32]>,
 }
 
-/// A possible result of a step.
+/// One possible outcome of a step.
 #[derive(Clone, Debug)]
 pub struct StepOutcome {
+    /// The id of the member's state after the step.
     pub next: u32,
     /// The ids of the messages sent, in ascending order.
     pub sent: Box<[u32]>,
-    /// Whether the oracles must check the result: something new was accepted, committed or executed, or the member has
-    /// violated a property.
+    /// Whether the oracles must check this outcome: something new was accepted, committed or executed, or the member
+    /// has violated a property.
     pub needs_check: bool,
 }
 
@@ -111,7 +113,7 @@ impl EventCode {
         EventCode(message * 2 + u32::from(late))
     }
 
-    /// The message that arrives in this step.
+    /// The id of the message that arrives. Only meaningful for a code from [`EventCode::receive`].
     pub fn message(self) -> u32 {
         self.0 / 2
     }
@@ -121,8 +123,8 @@ impl EventCode {
     }
 
     /// The code of a campaign for the view at this position in [`Setup::views`].
-    pub fn campaign(view: u8) -> EventCode {
-        EventCode(Self::CAMPAIGN + u32::from(view))
+    pub fn campaign(view_position: u8) -> EventCode {
+        EventCode(Self::CAMPAIGN + u32::from(view_position))
     }
 
     pub fn restarted(peer: usize, restarts: u8, is_last_crash: bool) -> EventCode {
@@ -150,7 +152,7 @@ pub struct Tables {
     pub pools: Vec<Pool>,
     pool_ids: Table<u32>,
     outcomes: Vec<StepOutcome>,
-    /// For each step, the index of its first outcome and the number of its outcomes.
+    /// For each step, the position of its first outcome in `outcomes`, and the number of its outcomes.
     steps: Table<(u32, u32)>,
 }
 
@@ -211,8 +213,8 @@ impl Tables {
         results.into_iter().map(computed).collect()
     }
 
-    /// Stores the results of a step. If a resulting member equals a known one, calls `on_merge` with the known member's
-    /// id and the resulting member.
+    /// Stores the results of a step. If a resulting member state equals a known one, calls `on_merge` with the id of
+    /// the known state and with the resulting state.
     pub fn insert_step(
         &mut self,
         key: Key,
@@ -243,7 +245,7 @@ impl Tables {
         self.steps.insert(key, (first, self.outcomes.len() as u32 - first));
     }
 
-    /// Adds a new member to the tables and returns its id.
+    /// Adds a new member state to the tables and returns its id.
     pub fn insert_member(&mut self, canonical_hash: u64, member: ExploredMember, setup: &Setup) -> u32 {
         let id = self.members.len() as u32;
         let promised = member.promised();
@@ -288,12 +290,12 @@ impl Tables {
         })
     }
 
-    /// The pool with this hash.
+    /// The id of the pool with this hash.
     pub fn pool(&self, hash: u64) -> Option<u32> {
         self.pool_ids.get(&hash).copied()
     }
 
-    /// The successors of each member after one step.
+    /// For each member state, the states that follow it after one step.
     pub fn successors(&self) -> BTreeMap<u32, BTreeSet<u32>> {
         let mut successors: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
         for (key, (first, count)) in &self.steps {
@@ -308,8 +310,8 @@ impl Tables {
         self.steps.len()
     }
 
-    /// The step in which a member receives a message. A leader that still hears from its followers would not answer a
-    /// higher `Prepare`; it would campaign for a new view instead. So such a `Prepare` is delivered late, after the
+    /// The event in which a member receives a message. A leader that still hears from its followers does not answer a
+    /// higher `Prepare`; it campaigns for a new view instead. So such a `Prepare` is delivered late, after the
     /// leader has lost contact with its followers.
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
@@ -328,7 +330,7 @@ impl Tables {
         message_view.is_some_and(|message_view| message_view < view || message_view == view && is_reply)
     }
 
-    /// The receiver of a message, as an index in lists of members.
+    /// The receiver of a message, as a position in lists of all members.
     pub fn receiver(&self, message: u32) -> usize {
         usize::from(self.headers[message as usize].to)
     }

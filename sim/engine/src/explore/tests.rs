@@ -12,8 +12,8 @@ use super::{
 use crate::{oracle::Oracle, scenario::Cluster};
 use iosdb_core::{Digest, Index, NodeId, View};
 
-fn setup(views: u64, crashes: u8) -> Setup {
-    let views = (1..=views).map(|round| View { round, node: NodeId(0) }).collect();
+fn setup(view_count: u64, crashes: u8) -> Setup {
+    let views = (1..=view_count).map(|round| View { round, node: NodeId(0) }).collect();
     Setup { cluster: Cluster::default(), views, indexes: 1, crashes, program: Program::default() }
 }
 
@@ -80,7 +80,7 @@ fn trail_round_trips_and_replays() {
 }
 
 #[test]
-fn dropped_fields_exist_in_node() {
+fn ignored_fields_exist_in_node() {
     let InitialCluster { members, env } = setup(1, 0).bootstrap().unwrap();
     let leader =
         &members[0].successors_unguarded(&Event::Campaign { view: View { round: 1, node: NodeId(0) } }, &env)[0].0;

@@ -38,7 +38,8 @@ pub enum Step {
     /// A member loses power and starts again. `variant` selects which pending disk operations complete before the
     /// crash.
     Crash { node: NodeId, variant: usize },
-    /// A message arrives: the `nth` one sent with this sender, receiver and subject.
+    /// A message arrives: the `nth` one sent with this sender, receiver and subject. With `late`, the receiver's
+    /// process is paused first.
     Deliver { from: NodeId, to: NodeId, subject: Subject, nth: u32, late: bool },
 }
 

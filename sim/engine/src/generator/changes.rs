@@ -40,12 +40,12 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     }
     // In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any
     // epoch.
-    let window = scenario.cluster.window;
+    let initial_window = scenario.cluster.window;
     let configurations = scenario.configurations().expect("every planned change is valid");
     scenario.cluster.window =
         configurations.iter().map(Configuration::window).min().expect("epoch 0 has a configuration");
     extend_timeouts(scenario, false);
-    scenario.cluster.window = window;
+    scenario.cluster.window = initial_window;
 }
 
 /// A single change request often finds no leader, or is lost when the leader fails. So an operator retries until the
@@ -73,7 +73,7 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let mut time = draw.uniform_nanos(run / 20, run / 3);
     for _ in 0..draw.range(1, 3) {
         let picked = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
-        let nodes = match draw.range(0, 3) {
+        let new_members = match draw.range(0, 3) {
             0 => all,
             1 if !spares.is_empty() => spares,
             2 => all.without(picked),
@@ -83,7 +83,8 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
             times: draw.range(10, 40) as u32,
             gap: Span(draw.log_uniform_nanos(timeout / 16, timeout / 2)),
         });
-        let action = Members { nodes, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
+        let action =
+            Members { nodes: new_members, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
         scenario.plan.push(Line { condition: Condition::At(Time(time)), action });
         time = (time + draw.log_uniform_nanos(timeout / 2, timeout * 8)).min(run * 9 / 10);
     }
@@ -91,11 +92,11 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk is a voter.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.stable_members();
-    // An old copy of a disk cannot be restored onto its replacement.
+    let stable = scenario.stable_members();
+    // A member whose disk is copied is exempt, because the copy cannot be restored onto a new disk.
     let is_copied =
         |line: &Line, node| matches!(&line.action, Action::CopyDisk(copy) if explicit_node(copy.node) == Some(node));
-    let is_exempt = |node: &NodeId| core.contains(node) || scenario.plan.iter().any(|line| is_copied(line, *node));
+    let is_exempt = |node: &NodeId| stable.contains(node) || scenario.plan.iter().any(|line| is_copied(line, *node));
     let non_stable_members: Vec<NodeId> =
         scenario.cluster.members().into_iter().filter(|node| !is_exempt(node)).collect();
     if non_stable_members.is_empty() {
@@ -147,7 +148,7 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// Makes a member learn late that its epoch has ended. In the first epoch every member is a phase 1 quorum, so a
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
-/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this scenario. If they do,
+/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this situation. If so,
 /// the caller should make sure that epoch 1 starts with the change planned here.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
@@ -199,7 +200,7 @@ fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Span) -> Condition
     Condition::Event(Trigger { who, event, index: None, view: None, peer: None, nth, before: false, delay })
 }
 
-/// The member that is asked for a change: usually the leader, because other members refuse it.
+/// The member that is asked for a change: usually the leader, because other members refuse changes.
 fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
     if draw.one_in(3) { draw.fault_target(scenario.cluster.nodes) } else { Target::Leader }
 }
@@ -249,7 +250,7 @@ fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };
     let configuration = Configuration::new(draft).expect("the quorum system is valid for these members");
-    let core: NodeSet = scenario.stable_members().into_iter().collect();
+    let stable: NodeSet = scenario.stable_members().into_iter().collect();
     let quorums = configuration.quorums();
     let loses_data = |line: &Line| match &line.action {
         Action::Lie(lie) => explicit_node(lie.node),
@@ -257,8 +258,8 @@ fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
         _ => None,
     };
     let lossy_disks: NodeSet = scenario.plan.iter().filter_map(loses_data).collect();
-    quorums.has_phase1_quorum(core)
-        && quorums.has_phase2_quorum(core)
+    quorums.has_phase1_quorum(stable)
+        && quorums.has_phase2_quorum(stable)
         && has_honest_intersection(&configuration, lossy_disks)
 }
 

@@ -99,7 +99,7 @@ fn grid(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     QuorumSpec::Grid { rows, columns: nodes / rows, transposed: draw.coin() }
 }
 
-/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of those
+/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of the random
 /// quorums, so that every Q1 intersects every Q2.
 fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     let draw_sets = |draw: &mut Draw| {
@@ -153,8 +153,8 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
 /// Draws the properties of links. Delays stay well below the election timeout: a cluster that cannot elect a leader
 /// tests little.
 pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
-    let low = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
-    let mut links = Links { delay: (Span(low), Span(low * draw.range(1, 4))), ..Links::default() };
+    let delay_min = draw.log_uniform_nanos(50_000, (timeout.0 / 40).max(100_000));
+    let mut links = Links { delay: (Span(delay_min), Span(delay_min * draw.range(1, 4))), ..Links::default() };
     if faults {
         for rate in [&mut links.drop, &mut links.duplicate, &mut links.reorder, &mut links.late] {
             *rate = if draw.coin() { draw.log_uniform(1_000, 200_000) as u32 } else { 0 };
@@ -166,8 +166,8 @@ pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
 }
 
 pub(super) fn disk(draw: &mut Draw, timeout: Span, faults: bool) -> Disk {
-    let low = draw.log_uniform_nanos(20_000, timeout.0 / 80);
-    let mut disk = Disk { latency: (Span(low), Span(low * draw.range(1, 4))), ..Disk::default() };
+    let latency_min = draw.log_uniform_nanos(20_000, timeout.0 / 80);
+    let mut disk = Disk { latency: (Span(latency_min), Span(latency_min * draw.range(1, 4))), ..Disk::default() };
     disk.lost = *draw.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]);
     disk.torn = *draw.pick(&[0, 200_000, 500_000, 1_000_000]);
     if faults {

@@ -28,14 +28,14 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     let mut world = World::default();
-    let mut last: Option<Moment> = None;
+    let mut last_interrupted: Option<Moment> = None;
     for _ in 0..LEADERS {
         let mut dry_run = scenario.clone();
-        dry_run.run =
-            last.map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
+        dry_run.run = last_interrupted
+            .map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         let moments = world.moments(&dry_run);
         let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
-        let next = match last {
+        let next = match last_interrupted {
             None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **draw.pick(&all)),
             Some(last) => proposals
                 .copied()
@@ -44,11 +44,12 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
         let Some(moment) = next else { break };
         interrupt(draw, scenario, &moment);
         scenario.run = scenario.run.max(Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
-        last = Some(moment);
+        last_interrupted = Some(moment);
     }
 }
 
-/// Cuts a leader off right after its proposal. Its messages about this index arrive late, or not at all.
+/// Cuts a leader off right after its proposal. The `Accept` and `Accepted` messages of its view for this index arrive
+/// late, or not at all.
 fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);

@@ -7,7 +7,7 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
-/// Independent random streams of a seed, one for each of these decisions.
+/// Independent random sequences of a seed, one for each of these decisions.
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum Substream {
@@ -64,7 +64,7 @@ impl Draw {
         Self { rng: ChaCha8Rng::seed_from_u64(seed) }
     }
 
-    /// A separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
+    /// A substream: a separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
     pub(crate) fn substream(seed: u64, stream: Substream) -> Self {
         let mut draw = Self::new(seed);
         draw.rng.set_stream(stream as u64);

@@ -46,7 +46,7 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
 /// An attack on the lease. Each new leader gets a slow clock while all others run fast, and is later cut off. Clients
 /// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the peers
 /// restart at that moment and forget the leases they granted. Meanwhile a member that lost contact with the leader
-/// earlier is waiting for their votes.
+/// earlier is waiting for the votes of those peers.
 fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;
@@ -80,8 +80,8 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
             );
             let power = draw.coin();
             for other in others {
-                let duration = Some(Span(draw.log_uniform_nanos(50_000, 2_000_000)));
-                act(at, Crash { node: Target::Node(other), power: Power(power), restart_after: duration }.into());
+                let downtime = Some(Span(draw.log_uniform_nanos(50_000, 2_000_000)));
+                act(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
             }
         }
         let sides = Sides { groups: sides.into(), oneway: draw.one_in(4) };
@@ -97,20 +97,21 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
 /// contains a quorum of each phase.
 pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     let within = Span::secs(30);
-    let mut core = cluster.members();
+    let mut stable = cluster.members();
     if draw.coin() {
         return Liveness::Core { nodes: Vec::new(), within };
     }
     let configuration = cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     for _ in 0..cluster.nodes {
-        let candidate = draw.range(0, core.len() as u64 - 1) as usize;
-        let rest: NodeSet = core.iter().enumerate().filter(|(at, _)| *at != candidate).map(|(_, node)| *node).collect();
+        let candidate = draw.range(0, stable.len() as u64 - 1) as usize;
+        let rest: NodeSet =
+            stable.iter().enumerate().filter(|(at, _)| *at != candidate).map(|(_, node)| *node).collect();
         if quorums.has_phase1_quorum(rest) && quorums.has_phase2_quorum(rest) {
-            core.remove(candidate);
+            stable.remove(candidate);
         }
     }
-    Liveness::Core { nodes: core, within }
+    Liveness::Core { nodes: stable, within }
 }
 
 /// Collects random faults at random times.
@@ -200,10 +201,10 @@ fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
         before: draw.coin(),
         delay: if draw.one_in(4) { Span(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Span::ZERO },
     };
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, run.0 / 4)));
+    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
+        action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: downtime }.into(),
     }
 }
 
@@ -219,10 +220,10 @@ fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
         before: false,
         delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
+        action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
     }
 }
 
@@ -239,10 +240,10 @@ fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
         before: false,
         delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
+    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, scenario.run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
+        action: Crash { node: Target::It, power: Power(true), restart_after: downtime }.into(),
     }
 }
 
@@ -275,9 +276,9 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Sometimes wipes the disk of a non-stable member. That member never votes again.
 pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.stable_members();
+    let stable = scenario.stable_members();
     let non_stable_members: Vec<NodeId> =
-        scenario.cluster.members().into_iter().filter(|node| !core.contains(node)).collect();
+        scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)).collect();
     if !non_stable_members.is_empty() && draw.one_in(4) {
         let (node, at) = (*draw.pick(&non_stable_members), Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)));
         scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node }.into() });
@@ -285,7 +286,7 @@ pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
-/// member qualifies only if another member always has a copy of its data.
+/// member qualifies only if every phase 1 quorum and every phase 2 quorum have some other member in common.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -296,8 +297,8 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 2) {
         let lie_at = draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
         let power_loss_at = (lie_at + draw.log_uniform_nanos(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
-        let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
-        let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: duration }.into();
+        let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, timeout * 4)));
+        let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: downtime }.into();
         let lie = Lie { node: Target::Node(node) }.into();
         for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
             scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
@@ -310,11 +311,11 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 /// - at least two incarnations later, when the others have seen the newer incarnations. They then reject the member, so
 ///   it must not be a stable member.
 pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
-    let (core, configuration) =
+    let (stable, configuration) =
         (scenario.stable_members(), scenario.cluster.configuration().expect("the generator draws valid clusters"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && draw.coin();
-    if draw.coin() || !undetectable && core.contains(&node) {
+    if draw.coin() || !undetectable && stable.contains(&node) {
         return;
     }
     let (run, target) = (scenario.run.0, Target::Node(node));
@@ -324,13 +325,13 @@ pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let copied_at = draw.uniform_nanos(run / 10, run * 6 / 10);
     act(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
-    let pause = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
+    let gap = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
     for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
-        at += pause(draw);
-        let duration = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
-        act(at, Crash { node: target, power: Power(draw.coin()), restart_after: duration }.into());
+        at += gap(draw);
+        let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
+        act(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());
     }
-    act(at + Span::millis(60).0 + pause(draw), RestoreDisk { node: target }.into());
+    act(at + Span::millis(60).0 + gap(draw), RestoreDisk { node: target }.into());
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
@@ -354,7 +355,7 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Leaders keep failing, and every message of one kind arrives twice. The copy is delayed by about the length of a
-/// failover. A member that does not match replies to its requests would mistake such a copy for the reply to
+/// failover. If a member did not check which request a reply belongs to, it would mistake such a copy for the reply to
 /// another request.
 pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
@@ -393,11 +394,12 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
+    let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
     let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
     let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
-    for (at, action) in [(at, rot), (crash, Crash { node, power: Power(draw.coin()), restart_after: duration }.into())]
+    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
+    for (at, action) in
+        [(at, rot), (crash_at, Crash { node, power: Power(draw.coin()), restart_after: downtime }.into())]
     {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
@@ -418,7 +420,7 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    let duration = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
-    let action = Crash { node, power: Power(draw.coin()), restart_after: duration }.into();
+    let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
+    let action = Crash { node, power: Power(draw.coin()), restart_after: downtime }.into();
     scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

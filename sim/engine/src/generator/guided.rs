@@ -33,14 +33,14 @@ struct CorpusEntry {
     new_state_points: Vec<Point>,
 }
 
-/// Runs a campaign, and replaces the plan (and possibly the seed). The new plan is the first that violates a property.
-/// If there is none, it is the last that reached a new state.
+/// Runs a campaign, and replaces the scenario's plan and possibly its seed. The new plan is the first that violates a
+/// property. If there is none, it is the last that reached a new state.
 pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
     *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }
 
 /// Runs a campaign. `known` are the states reached before; new ones are added. `fresh_plan_percent` is the percentage
-/// of runs that start from an empty plan.
+/// of runs that start with new random faults instead of a kept plan.
 fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &mut BTreeSet<u64>) -> Scenario {
     let mut world = World::default();
     let mut corpus: Vec<CorpusEntry> = Vec::new();

@@ -26,7 +26,7 @@ pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Adds an action, unless the run ends before time `at`.
-fn at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
+fn plan_at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     if at >= scenario.run.0 {
         return;
     }
@@ -53,13 +53,17 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 4) {
         let mut time = draw.uniform_nanos(run / 8, run * 7 / 8);
         let part = *draw.pick(&[RotPart::Snapshot, RotPart::Snapshot, RotPart::Segment]);
-        at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
+        plan_at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
         let restart_after = draw.log_uniform_nanos(50_000, Span::millis(5).0);
-        at(scenario, time + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Span(restart_after)) });
+        plan_at(
+            scenario,
+            time + 1_000,
+            Crash { node, power: Power(draw.coin()), restart_after: Some(Span(restart_after)) },
+        );
         time += restart_after;
         for _ in 0..draw.range(4, 12) {
             time += draw.log_uniform_nanos(Span::millis(1).0, timeout / 4);
-            at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
+            plan_at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
         }
     }
 }
@@ -74,13 +78,13 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
         let spared = *draw.pick(&nodes);
         for node in nodes.iter().copied().filter(|node| *node != spared) {
             let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 4, timeout * 2))).into();
-            at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
+            plan_at(scenario, begin, FillDisk { node: Target::Node(node), blocked: Blocked(true), fault_duration });
         }
         let mut time = begin;
         for _ in 0..draw.range(1, 4) {
             time += draw.log_uniform_nanos(Span::millis(1).0, timeout);
             let to = draw.coin().then(|| *draw.pick(&nodes));
-            at(scenario, time, Transfer { node: Target::Leader, to });
+            plan_at(scenario, time, Transfer { node: Target::Leader, to });
         }
     }
 }
@@ -93,7 +97,7 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(2, 8) {
         let time = draw.uniform_nanos(run / 10, run * 9 / 10);
         let to = draw.coin().then(|| *draw.pick(&nodes));
-        at(scenario, time, Transfer { node: Target::Leader, to });
+        plan_at(scenario, time, Transfer { node: Target::Leader, to });
     }
     for leader in &nodes {
         let others = nodes.iter().copied().filter(|node| node != leader).map(Endpoint::Node);

@@ -9,7 +9,8 @@ use iosdb_core::journal::segment_bytes_min;
 
 /// Estimated bytes per millisecond that locks and bank transfers add to the history. Most runs add less.
 const HISTORY_BYTES_PER_MS: u64 = 16;
-/// The usual length of the calm stretch in election timeouts. Locks add to the history during that time too.
+/// The usual length, in election timeouts, of the calm stretch: the time without faults that ends the liveness phase.
+/// Locks add to the history during that time too.
 const CALM_TIMEOUTS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
@@ -51,15 +52,16 @@ const ETCD_CALL_BYTES: u64 = 100;
 
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
 /// before the log is full, or the leader refuses all requests until the snapshot is done. A snapshot holds the keys and
-/// the history of changes, including those of the other workloads. So this function runs after the lengths of the
-/// history and of the run are final.
+/// the history of changes, including the changes by lockers and by bank, random and etcd clients. So this function runs
+/// after the lengths of the history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
-    let value = u64::from(workload.value);
+    let value_bytes = u64::from(workload.value);
     let time = *run + cluster.options.election_timeout.times(CALM_TIMEOUTS);
     let has_other_writers = workload.lockers > 0 || workload.bank_clients > 0 || workload.random_clients > 0;
     let other_bytes = if has_other_writers { time.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
-    let history = value * u64::from(workload.ops) + other_bytes + workload.etcd.unrecorded_calls() * ETCD_CALL_BYTES;
-    let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
+    let history =
+        value_bytes * u64::from(workload.ops) + other_bytes + workload.etcd.unrecorded_calls() * ETCD_CALL_BYTES;
+    let snapshot = value_bytes * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
 }
 
@@ -105,14 +107,15 @@ mod tests {
         let is_number =
             |value: String| value.starts_with(|first: char| first.is_ascii_digit()) && !value.ends_with('%');
         let (cluster, workload) = (Cluster::default(), Workload::default());
-        let numbers = Cluster::KEYS.iter().filter(|key| cluster.get(key).is_some_and(is_number));
-        let numbers = numbers.chain(Workload::KEYS.iter().filter(|key| workload.get(key).is_some_and(is_number)));
-        for key in numbers {
+        let numeric_keys = Cluster::KEYS.iter().filter(|key| cluster.get(key).is_some_and(is_number));
+        let numeric_keys =
+            numeric_keys.chain(Workload::KEYS.iter().filter(|key| workload.get(key).is_some_and(is_number)));
+        for key in numeric_keys {
             let listed = CLUSTER.iter().chain(WORKLOAD).any(|(known, _)| known == key);
             assert!(listed != UNLISTED_KEYS.contains(key), "{key}");
         }
         let mut runs = [0; COUNT];
-        (0..2000).for_each(|seed| covered(&generate(Profile::Swarm, seed)).for_each(|number| runs[number] += 1));
+        (0..2000).for_each(|seed| covered(&generate(Profile::Swarm, seed)).for_each(|limit| runs[limit] += 1));
         let rare: Vec<(String, i32)> = names().zip(runs).filter(|(_, runs)| *runs < 7).collect();
         assert!(rare.is_empty(), "{rare:?}");
     }

@@ -47,8 +47,8 @@ fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
     FaultDuration { time: Some(hold), flap: Some(Flap { times, gap }) }
 }
 
-/// Cuts all links except those of a ring. With probability 1/3 the ring is open (a chain). Independently, with
-/// probability 1/3, it works in one direction only.
+/// All links except those of a ring, for the caller to cut. With probability 1/3 the ring is open (a chain).
+/// Independently, with probability 1/3, it works in one direction only.
 fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (open, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = ends.len() - 1;
@@ -93,7 +93,7 @@ pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action
     Clog { links, fault_duration }.into()
 }
 
-/// Draws the message order of the scenario, and returns the times at which priorities change.
+/// Draws the message order of the scenario, and returns the actions that change the priorities, with their times.
 pub(crate) fn order(draw: &mut Draw, scenario: &mut Scenario) -> Vec<(Time, Action)> {
     let nodes = u64::from(scenario.cluster.nodes);
     let timeout = scenario.cluster.options.election_timeout.0;

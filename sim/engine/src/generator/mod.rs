@@ -156,21 +156,27 @@ pub(crate) struct FaultKinds {
     pub client_links: bool,
     pub partitions: bool,
     pub interrupted_leaders: bool,
+    /// Crashes without a power loss.
     pub processes: bool,
+    /// Crashes with a power loss.
     pub power: bool,
     pub crash_mid_step: bool,
     pub pauses: bool,
+    /// Random disk operations are slow.
     pub disks: bool,
     pub disk_errors: bool,
     pub full_disks: bool,
     pub rot: bool,
     pub clocks: bool,
+    /// A member's disk or links are slow for a while.
     pub slow: bool,
     pub clients: bool,
     pub clogs: bool,
     /// Not combined with a lease: a lease assumes no clock jumps, and attacks on it need timely messages.
     pub clock_jumps: bool,
+    /// Messages are delayed by priorities, or on one slow link.
     pub order: bool,
+    /// Links have short queues.
     pub queues: bool,
 }
 
@@ -203,7 +209,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         lease(draw, &mut scenario);
     }
     scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
-    limit_locks(&mut scenario, kinds.clock_jumps);
+    drop_lockers_if_clocks_diverge(&mut scenario, kinds.clock_jumps);
     random_requests(&mut Draw::substream(seed, Substream::RandomRequests), &mut scenario);
     if scenario.workload.lockers > 0 {
         claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
@@ -235,14 +241,14 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         // The `order` directive delays messages for the whole run, so heartbeats alone would fill a shorter queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
-    skip_restore_for_indexed_faults(&mut scenario);
+    skip_restore_if_faults_target_indexes(&mut scenario);
     plan_changes(seed, calm, &mut scenario);
     scenario
 }
 
 /// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So a plan
 /// with such faults disables the restore.
-fn skip_restore_for_indexed_faults(scenario: &mut Scenario) {
+fn skip_restore_if_faults_target_indexes(scenario: &mut Scenario) {
     let targets_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
     scenario.cluster.restored &= !scenario.plan.iter().any(targets_index);
 }
@@ -300,8 +306,8 @@ fn bank_clients(draw: &mut Draw) -> u8 {
 }
 
 /// The guarantees of client leases hold only while all clocks run at nearly the same rate.
-fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, has_clock_jumps: bool) {
-    // A leader lease states the largest rate error of the scenario's clocks.
+fn drop_lockers_if_clocks_diverge(Scenario { cluster, workload, .. }: &mut Scenario, has_clock_jumps: bool) {
+    // If there is a leader lease, its `clock_error_ppm` is the largest rate error of the scenario's clocks.
     if has_clock_jumps || cluster.lease.is_some_and(|lease| lease.clock_error_ppm > QUARTZ_ERROR_PPM_MAX) {
         workload.lockers = 0;
     }
@@ -314,8 +320,8 @@ fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
     corrupt_segment(&mut Draw::substream(seed, Substream::CorruptSegment), scenario);
 }
 
-/// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults come
-/// last, because some of them exclude other faults.
+/// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults are
+/// added after the others, because some of them exclude other faults.
 fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
@@ -370,7 +376,7 @@ fn corrupt_messages(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario
 /// cluster. So an attempt must last at least twice the worst-case time for the request, a replication round with a few
 /// syncs, and the answer. In a narrow window the clients wait for each other. So the operation deadline and the session
 /// TTL must be long enough for every client to be served, including one keep-alive per operation.
-fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
+fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
     let Scenario { network, client_network, disk, cluster, order, workload, .. } = scenario;
     let options = &cluster.options;
     let hop = network.delay.1.0 + order.max_extra_delay().0;
@@ -383,7 +389,7 @@ fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     cluster.client_retry = cluster.client_retry.max(Span(attempt * 2));
     cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(attempt * (1 + turns)));
     // If the leader is not a stable member, its links can stay slow permanently.
-    let ttl_min = if slow { Span::secs(2) } else { Span::ZERO };
+    let ttl_min = if has_slow_links { Span::secs(2) } else { Span::ZERO };
     cluster.session_ttl = cluster.session_ttl.max(Span(attempt * (1 + turns) * 2)).max(ttl_min);
 }
 

@@ -48,7 +48,7 @@ impl Scale {
     }
 }
 
-fn at(time: Span, action: Action) -> Line {
+fn line_at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
@@ -75,24 +75,24 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     }
     resources(draw, scale, &mut scenario);
     if scenario.cluster.options.participant == Participant::Forward {
-        // With larger values, a leader has only one value in flight. Its link then idles while the acceptance waits
-        // behind forwarded writes, and goodput falls to a third.
+        // If values exceed a third of the capacity, a leader has only one value in flight. Its link then idles while
+        // the acceptance waits behind forwarded writes, and goodput falls to a third.
         scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
     }
     let begin = timeout.times(draw.range(5, 6));
-    let (load, duration) = if draw.coin() {
+    let (load, load_timeouts) = if draw.coin() {
         let timeouts = draw.log_uniform(2, 8);
         (scale.load(timeouts, Span::ZERO), timeouts)
     } else {
         (scale.load(11 * draw.log_uniform(2, 10), timeout.times(11)), 11)
     };
-    scenario.plan.push(at(begin, load));
-    scenario.run = begin + timeout.times(duration + 28);
+    scenario.plan.push(line_at(begin, load));
+    scenario.run = begin + timeout.times(load_timeouts + 28);
     if draw.one_in(4) {
-        scenario.run = begin + timeout.times(duration + 4);
+        scenario.run = begin + timeout.times(load_timeouts + 4);
         usual_faults(draw, &mut scenario);
     } else {
-        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * duration.min(4)));
+        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * load_timeouts.min(4)));
         fault_under_load(draw, scale, midway, &mut scenario);
     }
     scenario
@@ -133,10 +133,10 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
 fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
     let mut higher_rate = |factor| if draw.coin() { rate * draw.log_uniform(factor, 4 * factor) } else { 0 };
-    let (other_rate, processor) = (higher_rate(2), higher_rate(16));
+    let (other_rate, processor_rate) = (higher_rate(2), higher_rate(16));
     scenario.client_network.bandwidth = higher_rate(16);
-    if processor > 0 {
-        scenario.processor = Processor { message: Span(scale.timeout.0 / 2000), throughput: processor };
+    if processor_rate > 0 {
+        scenario.processor = Processor { message: Span(scale.timeout.0 / 2000), throughput: processor_rate };
     }
     (scenario.network.bandwidth, scenario.disk.throughput) =
         if draw.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
@@ -167,7 +167,7 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
         5 => Disconnect { client: ClientId(1) }.into(),
         _ => return,
     };
-    scenario.plan.push(at(midway, action));
+    scenario.plan.push(line_at(midway, action));
 }
 
 fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
@@ -193,17 +193,17 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     );
     for node in scenario.cluster.members() {
         if !draw.one_in(3) {
-            let narrow = Throttle {
+            let throttle = Throttle {
                 node: Target::Node(node),
                 what,
                 to: Rate(scale.rate()),
                 fault_duration: Some(duration).into(),
             };
-            scenario.plan.push(at(begin, narrow.into()));
+            scenario.plan.push(line_at(begin, throttle.into()));
         }
     }
     let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { duration });
-    scenario.plan.push(at(begin, scale.load(timeouts, over)));
+    scenario.plan.push(line_at(begin, scale.load(timeouts, over)));
     // The burst enlarges the state, and a snapshot of that state must still fit in few blocks.
     let options = &mut scenario.cluster.options;
     options.snapshot_block = options.snapshot_block.max((scale.capacity_bytes * timeouts / 32) as u32);

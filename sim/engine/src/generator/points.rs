@@ -1,7 +1,7 @@
 //! Faults at protocol events that a dry run has shown to occur.
 //!
-//! Most bugs need only a few faults, each at the right point (PCT: Burckhardt et al. 2010, where each fault hits the
-//! right one of n points with probability 1/n). Faults at random times mostly hit the long waits
+//! Most bugs need only a few faults, each at the right point. This is the idea of PCT (Burckhardt et al. 2010), where
+//! each fault hits the right one of n points with probability 1/n. Faults at random times mostly hit the long waits
 //! between the steps of the protocol, not the steps themselves. Therefore the scenario runs once without a plan. Each
 //! protocol event in that dry run is a point, and a few points are drawn with equal probability. The final run is
 //! identical to the dry run up to the first drawn point.
@@ -23,6 +23,7 @@ const POINTS_MAX: u64 = 4;
 #[derive(Clone, Copy)]
 pub(super) struct Point {
     moment: Moment,
+    /// The ordinal of the event, from 1, among the events of its kind at its node.
     nth: u32,
 }
 

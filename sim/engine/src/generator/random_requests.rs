@@ -4,7 +4,7 @@ use super::Draw;
 use crate::scenario::Scenario;
 
 /// In some seeds, replaces the bank clients with random clients, so no seed has both kinds. A seed with etcd clients
-/// gets no random clients, because the checks of etcd calls assume that nobody else writes their keys.
+/// gets no random clients, because the checks of etcd calls assume that no other client writes the keys of those calls.
 pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
     if workload.etcd.clients > 0 || draw.one_in(3) {
         return;

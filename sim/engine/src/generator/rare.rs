@@ -43,7 +43,7 @@ fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay
 }
 
 /// Several times, a member loses its newest records, including their id slots, and restarts immediately. Before it has
-/// repaired them, other members need its answer for a read, or need its promise because the leader has failed too.
+/// repaired the records, other members need its answer for a read, or its promise because the leader has failed too.
 fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -92,14 +92,14 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
         (Forwarded, Forward),
         (Entries, Fetch),
     ];
-    let (kind, request) = *draw.pick(&reply_request_pairs);
-    match kind {
+    let (reply, request) = *draw.pick(&reply_request_pairs);
+    match reply {
         HighWater => read_at_participants(draw, scenario),
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
         _ => {}
     }
     let late = draw.log_uniform_nanos(timeout / 16, timeout / 2);
-    override_all(scenario, kind, None, Delivery::Duplicate(Span(late)));
+    override_all(scenario, reply, None, Delivery::Duplicate(Span(late)));
     override_all(scenario, request, None, Delivery::Delay(Span(late - late / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -110,7 +110,7 @@ fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
             let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
             let condition = when(
                 NodeSelector::Node(node),
-                EventKind::Receives(kind),
+                EventKind::Receives(reply),
                 None,
                 nth,
                 draw.log_uniform_nanos(1_000, late / 4),
@@ -149,8 +149,8 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
 /// Non-stable members crash permanently right after sending `Prepare`. A member that has promised the abandoned view
 /// times out and must find another leader.
 fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
-    let core = scenario.stable_members();
-    for node in scenario.cluster.members().into_iter().filter(|node| !core.contains(node)) {
+    let stable = scenario.stable_members();
+    for node in scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)) {
         let nth = draw.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
         let action = Crash { node: Target::It, power: Power(draw.coin()), restart_after: None }.into();
         let delay = if draw.coin() { 0 } else { draw.log_uniform_nanos(1_000, 10_000_000) };
@@ -212,7 +212,7 @@ fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     cluster.session_ttl = Span::secs(240);
 }
 
-/// Sets the outcome of every message of this kind.
+/// Sets how every message of this kind is delivered. With `to`, only messages to that member are affected.
 fn override_all(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, effect: Delivery) {
     let kind = Some(kind);
     scenario.overrides.push(Override::Message {

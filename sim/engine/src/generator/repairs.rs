@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_records_rot_at_once() {
+    fn records_rot_right_after_their_acknowledgement() {
         check_situations(damage_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
     }
 }

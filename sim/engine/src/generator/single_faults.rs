@@ -37,8 +37,8 @@ fn crashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// A crash, or another way to stop a leader or a member. With probability 1/8 the node stays down until the liveness
-/// phase, or permanently if it is not a stable member.
+/// A crash, a stop, or a leadership transfer. With probability 1/8 a single node that goes down stays down until the
+/// liveness phase, or permanently if it is not a stable member.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(8) { None } else { Some(duration) };

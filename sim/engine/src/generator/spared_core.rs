@@ -2,8 +2,8 @@
 //! the faults.
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
-//! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
-//! faults, such as an unset timer or a forgotten client, then show up as an outage.
+//! protocol. Here the faults spare the stable members from the second quarter of the run on. Lasting effects of the
+//! earlier faults, such as an unset timer or a forgotten client, then show up as an outage.
 
 use super::draw::Draw;
 use crate::choice::round_to_two_digits;
@@ -29,8 +29,8 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     (scenario.order, scenario.disk.slow) = (Order::Independent, 0);
     scenario.overrides.clear();
     // Clients spread their operations over the whole run.
-    let clients = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
-    let pace = run * clients / u64::from(scenario.workload.ops) * 3 / 2;
+    let in_flight_total = u64::from(scenario.cluster.clients) * u64::from(scenario.workload.in_flight);
+    let pace = run * in_flight_total / u64::from(scenario.workload.ops) * 3 / 2;
     scenario.workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(1))));
 
     let targets_non_stable =
@@ -71,14 +71,14 @@ fn non_stable_members(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
     let first = draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8;
-    let mut core = quorums.members();
+    let mut stable = quorums.members();
     for position in 0..scenario.cluster.nodes {
-        let rest = core.without(NodeId((first + position) % scenario.cluster.nodes));
+        let rest = stable.without(NodeId((first + position) % scenario.cluster.nodes));
         if quorums.has_phase1_quorum(rest) && quorums.has_phase2_quorum(rest) {
-            core = rest;
+            stable = rest;
         }
     }
-    quorums.members().difference(core)
+    quorums.members().difference(stable)
 }
 
 #[cfg(test)]

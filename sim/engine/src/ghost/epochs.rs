@@ -56,14 +56,14 @@ impl Epochs {
         self.requested.contains_key(&digest)
     }
 
-    /// Called when everything up to `index` is chosen. Begins a new epoch if `digest`, the batch at `index`, is a valid
-    /// change.
+    /// Called when everything up to `index` is chosen. `digest` identifies the batch at `index`. If that batch is a
+    /// valid change, a new epoch begins.
     pub fn on_chosen(&mut self, index: Index, digest: Digest) {
         let Some((Change { epoch, disks, .. }, configuration)) = self.requested.get(&digest) else { return };
-        let next = self.ranges.len();
+        let next_epoch = self.ranges.len();
         let previous = self.ranges.last_mut().expect("there is always one");
-        // An entry before the start of the last range belongs to the previous epoch.
-        if epoch.0 as usize == next && index >= previous.first {
+        // An entry before `previous.first` belongs to an even earlier epoch, so it cannot end `previous`.
+        if epoch.0 as usize == next_epoch && index >= previous.first {
             let last = Index(index.0 + previous.draft.window - 1);
             previous.last = Some(last);
             let disks = if disks.is_empty() { &previous.disks } else { disks }.clone();
@@ -86,7 +86,7 @@ impl Epochs {
         self.ranges.last().expect("there is always one")
     }
 
-    /// The range of an epoch that a member refers to.
+    /// The range of an epoch that a member refers to. It is a violation if no change to that epoch is chosen.
     pub fn range_of(&self, epoch: Epoch) -> Result<&EpochRange, Finding> {
         let found = self.ranges.get(epoch.0 as usize);
         found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is used, but no change to it is chosen")))

@@ -117,7 +117,7 @@ impl Log {
         self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|p| p.digest == digest && p.is_held_by(node)))
     }
 
-    /// The highest durable acceptance of `node` in a view below `below`.
+    /// Among the durable acceptances of `node` at `index` in views below `below`, the one with the highest view.
     pub fn accepted(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
         let held = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
         held.map(|p| (p.view, p.digest)).max()
@@ -165,8 +165,8 @@ impl Log {
         if slot.first_proposed.iter().all(|(batch, _)| *batch != digest) {
             slot.first_proposed.push((digest, now));
         }
-        // A proposal is safe if no other batch can be chosen in a lower view, now or later (Lamport: "safe at" a
-        // ballot).
+        // A proposal is safe if no other batch can be chosen in a lower view, now or later. Lamport calls this
+        // "safe at" a ballot.
         let conflicts = slot.proposals.iter().filter(|p| p.view < view && p.digest != digest);
         for Proposal { view: below, digest: conflicting, accepted, .. } in conflicts.copied() {
             let acceptors = accepted.union(may_accept_in(below));
@@ -213,7 +213,8 @@ impl Log {
         Ok(true)
     }
 
-    /// Records that `node` has lost all acceptances except those in `before`. Chosen batches stay chosen.
+    /// Records that `node` has lost all acceptances except those that it held in the earlier log `before`. Chosen
+    /// batches stay chosen.
     pub fn forget(&mut self, node: NodeId, before: &Log) {
         for (slot, index) in self.slots.iter_mut().zip(self.base.0 + 1..) {
             let index = Index(index);
@@ -283,6 +284,8 @@ impl Log {
         Ok(())
     }
 
+    /// The proposal of `view` at `index`, which is recorded if it is new. Fails if `digest` conflicts with that view's
+    /// earlier proposal, or if the proposal is new and another batch is chosen in a lower view.
     fn proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<&mut Proposal, Finding> {
         let slot = self.slot_mut(index)?;
         if let Some(at) = slot.proposals.iter().position(|p| p.view == view) {

@@ -1,5 +1,5 @@
-//! Tracks members that have lost data, and checks that they do not rely on it. The lost data is either log records that
-//! recovery could not identify, or the state in a snapshot.
+//! Tracks members that have lost data, and checks that they do not act as if they had it. The lost data is either log
+//! records that recovery could not identify, or the state in a snapshot.
 //!
 //! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
 //! index, and must report the loss in every promise. These rules apply until all indexes that the member may have

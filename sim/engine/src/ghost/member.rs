@@ -32,17 +32,17 @@ pub struct MemberModel {
     /// Whether that disk joined an already running cluster. Such a disk votes only once a configuration change
     /// makes it a voter.
     pub has_joined: bool,
-    /// The highest promise implied by any message that the member has sent. After sending it, the member must
-    /// accept nothing in lower views.
+    /// The highest promise implied by any message that the member has sent. After sending that message, the member
+    /// must accept nothing in lower views.
     pub promise_sent: View,
-    /// For each reader and epoch: the number of the event at which the latest answer to its `HighWaterAsk` was sent.
+    /// For each reader and epoch: the number of the event at which this member last answered the reader's
+    /// `HighWaterAsk`.
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub heartbeat_acks: BTreeMap<NodeId, (View, u64)>,
     /// The highest request number sent to a peer by any incarnation on this disk.
     request_number: u64,
-    /// The highest request number used by this disk's predecessors. Responses to their requests may still
-    /// arrive.
+    /// The highest request number used by the member's earlier disks. Responses to their requests may still arrive.
     inherited_request_number: Option<u64>,
     /// The last index covered by the cluster's initial state.
     base: Index,
@@ -72,10 +72,11 @@ pub struct Volatile {
     pub last_led_view: Option<View>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
-    /// The member confirmed all reads from before this event as leader of an earlier view. Their answers may be
-    /// sent late, because an answer waits until its client has read earlier answers.
+    /// The member confirmed all reads from before this event as leader of an earlier view. The answers to these
+    /// reads may be sent late, because an answer waits until its client has received earlier answers.
     pub reads_confirmed_before: u64,
-    /// All reads that arrived before this event are covered by the latest read index from a leader.
+    /// An event number, not an index: the latest read index from a leader covers all reads that arrived before
+    /// this event.
     pub read_index_received: u64,
     /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
     /// read, perhaps in another mode.
@@ -190,8 +191,8 @@ impl MemberModel {
         }
     }
 
-    /// Records the number of a request whose response carries only this number and an incarnation. Incarnation numbers
-    /// start over on each new disk, so the number must be above all numbers that earlier disks used.
+    /// Records the number of a request whose response carries only this number and an incarnation. Incarnations start
+    /// over on each new disk, so the request number must be above all request numbers that earlier disks used.
     pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
@@ -245,7 +246,7 @@ impl MemberModel {
         (since <= event).then_some(digest)
     }
 
-    /// Records the start of a new incarnation, and checks its promise and number against the durable ones.
+    /// Records the start of a new incarnation, and checks `promised` and `incarnation` against the durable values.
     pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), Finding> {
         let node = self.node;
         let start_count = self.volatile.start_count + 1;
@@ -283,7 +284,8 @@ impl MemberModel {
         }
     }
 
-    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` is its kind.
+    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` is the kind
+    /// of that message.
     pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), Finding> {
         if view > self.promised {
             let (node, durable) = (self.node, self.promised);
@@ -340,7 +342,8 @@ pub struct DurableEntry {
 }
 
 impl DurableEntry {
-    /// Whether a node's report includes these records, or admits that they may be lost.
+    /// Whether a node's report includes these records, or admits that they may be lost. `loss` is true if the node
+    /// reports an incomplete log.
     pub fn agrees_with(&self, reported: Option<ReportedEntry>, loss: bool) -> bool {
         if self.committed.is_none() && self.accepted.is_none() {
             return true;

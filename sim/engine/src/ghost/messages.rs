@@ -422,7 +422,8 @@ impl Ghost {
     }
 
     /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. It was still the
-    /// leader when the read arrived if a phase 2 quorum acknowledged it afterwards, or if it held a lease.
+    /// leader when the read arrived if a phase 2 quorum acknowledged the leader afterwards, or if the leader held a
+    /// lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.last_led_view else {
@@ -443,17 +444,18 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
-    /// The latest event number such that a phase 2 quorum has acknowledged `node` in `view` at or after that event.
+    /// The number of the latest event at or after which a phase 2 quorum has acknowledged `node` in `view`.
     pub(super) fn last_quorum_ack(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
-        let followed = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
+        let acked_at = |id: &NodeId| match self.members[usize::from(id.0)].heartbeat_acks.get(&node) {
             _ if *id == node => Some(self.event_count),
             Some((followed, at)) if *followed == view => Some(*at),
             _ => None,
         };
         let quorums = &self.log.epochs().range_of(view.epoch())?.quorums;
-        let acks: Vec<(NodeId, u64)> = self.machines.iter().filter_map(|id| Some((id, followed(&id)?))).collect();
-        let since = |event: u64| acks.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
-        Ok(acks.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(since(*at))).max())
+        let acks: Vec<(NodeId, u64)> = self.machines.iter().filter_map(|id| Some((id, acked_at(&id)?))).collect();
+        let acked_since =
+            |event: u64| acks.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
+        Ok(acks.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(acked_since(*at))).max())
     }
 
     /// Before a member leads another view, records which reads were confirmed in its previous view.

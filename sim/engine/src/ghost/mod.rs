@@ -10,7 +10,7 @@
 //!
 //! A chosen batch stays chosen for the ghost even if a fault destroys copies of it, because being chosen is a fact
 //! about the past. Detectable damage changes nothing here. The node has to report the damaged entry as unknown, and
-//! that is checked.
+//! the ghost checks that it does.
 
 mod epochs;
 mod log;
@@ -137,7 +137,8 @@ impl Ghost {
         self.highest_executed = base;
     }
 
-    /// Records that a member has executed the entry that starts a restored cluster.
+    /// Records that a member has executed the entry at `index` that starts a restored cluster. `first` is the number
+    /// that stands for this index in session ids.
     pub fn record_restored_start(&mut self, index: Index, first: u64) {
         self.stamps.restored_start.get_or_insert((index, first));
     }
@@ -333,7 +334,7 @@ impl Ghost {
             certain: entry.certain,
         });
         // The snapshot's seal might not be durable yet and exist only in the page cache, but the blocks that it refers
-        // to were durable before it was written.
+        // to were durable before the seal was written.
         let result = match recovered.snapshot {
             Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),

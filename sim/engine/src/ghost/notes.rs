@@ -22,8 +22,8 @@ impl Ghost {
             }
             Note::Promised { view } => {
                 self.checks.count(Oracle::Promise);
-                let at = self.event_count;
-                self.member(node).promise(view, at)
+                let event_number = self.event_count;
+                self.member(node).promise(view, event_number)
             }
             Note::Proposed { view, index, digest, .. } => {
                 self.check_leader(node, view, "proposes in")?;
@@ -32,9 +32,9 @@ impl Ghost {
                 self.checks.count(Oracle::Agreement);
                 let voters = self.machines.iter().filter(|node| self.is_voter(*node, view.epoch()) == Ok(true));
                 let (members, voters) = (&self.members, voters.collect::<NodeSet>());
-                let may_accept = |node: &NodeId, below| members[usize::from(node.0)].promised <= below;
-                self.log.propose(now, view, index, digest, |below| {
-                    voters.iter().filter(|node| may_accept(node, below)).collect()
+                let may_accept = |node: &NodeId, lower_view| members[usize::from(node.0)].promised <= lower_view;
+                self.log.propose(now, view, index, digest, |lower_view| {
+                    voters.iter().filter(|node| may_accept(node, lower_view)).collect()
                 })
             }
             Note::Accepted { view, index, digest } => {
@@ -77,8 +77,8 @@ impl Ghost {
         self.checks.count(Oracle::Promise);
         self.stamps.clear_expired(node);
         self.on_start(node, loss);
-        let at = self.event_count;
-        self.member(node).open(promised, incarnation, at)
+        let event_number = self.event_count;
+        self.member(node).open(promised, incarnation, event_number)
     }
 
     fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {

@@ -1,4 +1,4 @@
-//! An independent implementation of the quorum systems, derived from their definitions. If the oracle used the code in
+//! An independent implementation of the quorum systems, derived from their definitions. If the ghost used the code in
 //! `core/`, it would share the mistakes of that code.
 
 use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec};
@@ -16,7 +16,7 @@ pub struct Quorums {
 enum Rule {
     /// At least this many members.
     AtLeast(usize),
-    /// The members' weights, indexed by id, and the minimum total weight.
+    /// At least a minimum total weight. The fields are the members' weights, indexed by id, and that minimum.
     Weight(Vec<u64>, u64),
     /// All members of at least one column of the grid.
     Column { rows: u8, columns: u8 },

@@ -38,7 +38,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent.
+    /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent. `what` is the
+    /// kind of the message.
     pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         if !self.is_voter(node, view.epoch())? {
@@ -55,8 +56,8 @@ impl Ghost {
         Ok(disks.get(position).map_or(!member.has_joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
     }
 
-    /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before that epoch,
-    /// and the member's disk must have no vote in it.
+    /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`,
+    /// and the member's disk must have no vote in `epoch`.
     pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().range_of(epoch)?.first;
@@ -69,8 +70,9 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a removed disk does not regain its vote in `epoch`: its member might have stopped permanently.
-    fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
+    /// Checks that a removed disk does not regain its vote in `epoch`, because the member with that disk might have
+    /// stopped permanently.
+    fn check_no_removed_disk_votes(&self, epoch: Epoch) -> Result<(), Finding> {
         let previous = Epoch(epoch.0 - 1);
         for node in self.machines.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
             let votes = |epoch| self.is_voter(node, epoch) == Ok(true);
@@ -127,6 +129,7 @@ impl Ghost {
         }
     }
 
+    /// Checks that `commit_index` is within the chosen prefix. `what` says where `node` uses it, for the error text.
     pub(super) fn check_commit_index(&mut self, node: NodeId, what: &str, commit_index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Floor);
         let prefix = self.log.prefix();
@@ -201,6 +204,7 @@ impl Ghost {
         Err((Oracle::Leadership, format!("{node} {action} {view}, a view of {}", view.node)))
     }
 
+    /// Checks that `view` belongs to `node`, and that only one incarnation of `node` acts as its candidate or leader.
     pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
         self.check_view_owner(node, view, action)?;
         let incarnation = self.member(node).volatile.start_count;
@@ -214,7 +218,8 @@ impl Ghost {
         ))
     }
 
-    /// A leader needs the durable promises of a phase 1 quorum, which cover every index that it may propose.
+    /// Checks that a leader has the durable promises of a phase 1 quorum. These promises cover every index at which the
+    /// leader may propose.
     pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), Finding> {
         self.checks.count(Oracle::Leadership);
         let promised: NodeSet =
@@ -226,7 +231,7 @@ impl Ghost {
     }
 
     /// Checks an identity record that has become durable. If it enters a new epoch, the member must hold every batch
-    /// before that epoch, and must have recorded them as committed.
+    /// before that epoch, and must have recorded these batches as committed.
     pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
         let epoch = identity.promised.epoch();
         if epoch <= self.member(node).promised.epoch() {
@@ -235,7 +240,7 @@ impl Ghost {
         self.checks.count(Oracle::Epoch);
         let EpochRange { first, draft, disks, .. } = self.log.epochs().range_of(epoch)?.clone();
         let entered = identity.entered.as_deref().map(|EnteredEpoch { first, draft, disks, .. }| (first, draft, disks));
-        self.check_no_removed_voter(epoch)?;
+        self.check_no_removed_disk_votes(epoch)?;
         if entered != Some((&first, &draft, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with another configuration")));
         }
@@ -254,6 +259,7 @@ impl Ghost {
         Ok(())
     }
 
+    /// Checks that the incarnation in which `node` sends a message is durable.
     pub(super) fn check_incarnation(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         let durable = self.member(node).incarnation;
@@ -287,10 +293,10 @@ impl Ghost {
                 format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
             ));
         }
-        let at = self.event_count;
-        self.members[usize::from(node.0)].volatile.lease_used_at = Some(at);
+        let event_number = self.event_count;
+        self.members[usize::from(node.0)].volatile.lease_used_at = Some(event_number);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
-        // In that case the read waits for the last index of this epoch, and is confirmed again.
+        // If this epoch is over, the read waits for its last index, and is then confirmed again.
         let has_promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()

@@ -1,8 +1,9 @@
 //! Checks of log time: the timestamps (*stamps*) that leaders assign to batches, how fast they advance, and when
 //! sessions expire.
 //!
-//! A new leader must continue from the log time that results from executing all recovered entries. If it fails to,
-//! or adds a long pause to log time all at once, the replicas still agree. So comparing them does not reveal the bug.
+//! A new leader must continue from the log time that results from executing all recovered entries. If it starts from
+//! another time, or adds a long pause to log time all at once, the replicas still agree. So comparing the replicas does
+//! not reveal such a bug.
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
@@ -17,8 +18,8 @@ const STAMP_SLACK_NANOS: u64 = 1_000_000;
 pub(super) struct Stamps {
     /// Log time after the highest index executed anywhere.
     log_time: Time,
-    /// The batch at which log time lagged most behind real time. From that batch to any later one, log time must not
-    /// advance by more than the real time that passed.
+    /// The times of the batch at which log time lagged most behind real time. From that batch to any later one, log
+    /// time must not advance by more than the real time that passed.
     baseline: Option<TimeSample>,
     /// For each view: index and time of the latest stamp. Until the first stamp: the commit index and log time at which
     /// the leader took over.
@@ -27,8 +28,8 @@ pub(super) struct Stamps {
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
     expired: Vec<(NodeId, SessionId)>,
-    /// For a cluster restored from a backup: the index at which it started, and the number that stands for this index
-    /// in session ids.
+    /// For a cluster restored from a backup: the log index of the entry that started it, and the `index` field in the
+    /// id of a session registered at that log index.
     pub(super) restored_start: Option<(Index, u64)>,
 }
 
@@ -46,7 +47,7 @@ impl TimeSample {
 }
 
 impl Stamps {
-    /// The index at which a session was registered.
+    /// The log index at which a session was registered.
     pub(super) fn registration_index(&self, session: SessionId) -> Index {
         self.restored_start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
     }
@@ -63,7 +64,8 @@ impl Stamps {
         Ok(())
     }
 
-    /// Forgets the sessions that `node` expired in its current batch. Called when it finishes the batch or restarts.
+    /// Forgets the sessions that `node` expired in its current batch. Called when the node finishes the batch or
+    /// restarts.
     pub(super) fn clear_expired(&mut self, node: NodeId) {
         self.expired.retain(|(member, _)| *member != node);
     }
@@ -84,23 +86,23 @@ impl Ghost {
     }
 
     /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below the previous
-    /// one, and may exceed it by at most `STAMP_STEP_MAX` per index.
+    /// stamp, and may exceed it by at most `STAMP_STEP_MAX` per index.
     pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
-        let (stamp, (last_index, before)) = (stamp.time, *last);
+        let (stamp, (last_index, last_time)) = (stamp.time, *last);
         if index <= last_index {
             return Ok(());
         }
         *last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let limit = before + STAMP_STEP_MAX.times(index.0 - last_index.0);
-        if (before..=limit).contains(&stamp) {
+        let limit = last_time + STAMP_STEP_MAX.times(index.0 - last_index.0);
+        if (last_time..=limit).contains(&stamp) {
             return Ok(());
         }
         Err((
             Oracle::LogTime,
             format!(
-                "{index} is stamped {stamp} in {view}, where log time was {before} after {last_index}; \
+                "{index} is stamped {stamp} in {view}, where log time was {last_time} after {last_index}; \
                  a step is at most {STAMP_STEP_MAX}"
             ),
         ))
@@ -160,7 +162,7 @@ impl Ghost {
 
     /// Checks the sessions that `node` expired in a batch, at the first execution of that batch. `sample` holds the
     /// batch's times. Each session must have sent no request for at least `ttl`, both in log time and in real time.
-    /// Other activity is ignored here, because it can only delay the expiry.
+    /// A session's activity other than requests is ignored here, because it can only delay the expiry.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
@@ -168,8 +170,8 @@ impl Ghost {
             let last =
                 self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registration_index(session));
             let Some(outcome) = self.log.outcome(last) else { continue };
-            let proposed = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
-            let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed));
+            let proposed_at = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
+            let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed_at));
             if idle < ttl || self.max_clock_advance(real) < ttl {
                 let clocks = self.describe_clocks();
                 return Err((

@@ -9,7 +9,7 @@ use super::{
 use iosdb_core::{Index, NodeId, Span};
 use std::fmt;
 
-/// An argument of a fault. Arguments follow the fault's name in the order of its fields.
+/// An argument of a fault. Arguments follow the fault's name, in the order of the fault's fields.
 pub(crate) trait Argument {
     fn read(rest: &mut Words<'_>) -> Result<Self, String>
     where
@@ -19,7 +19,7 @@ pub(crate) trait Argument {
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
     /// Validates the argument. `has_trigger` says whether the line waits for a protocol event.
-    fn check(&self, _scenario: &Scenario, _triggered: bool) -> Result<(), String> {
+    fn check(&self, _scenario: &Scenario, _has_trigger: bool) -> Result<(), String> {
         Ok(())
     }
 
@@ -38,8 +38,8 @@ pub(crate) trait Argument {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     Node(NodeId),
-    /// The member that leads in the highest view at that moment. If there is none, the line has no effect and does not
-    /// count as fired.
+    /// The member that leads in the highest view when the line acts. If there is none, the line has no effect and does
+    /// not count as fired.
     Leader,
     /// The member whose event triggered the line.
     It,
@@ -228,8 +228,8 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
 }
 
 /// `[for=TIME [times=K gap=TIME]]`: the duration of a fault that ends automatically, and how it repeats. Without `for`
-/// the fault lasts until the opposite action, or until the liveness phase heals the node. Without `gap` the pauses
-/// between repetitions are as long as the fault.
+/// the fault lasts until an action ends it (such as `resume` or `heal`), or until the liveness phase heals the node.
+/// Without `gap` the pauses between repetitions are as long as the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FaultDuration {
     pub time: Option<Span>,

@@ -21,9 +21,10 @@ pub enum Location {
 pub const TIME_MAX: Span = Span::secs(3600);
 /// The maximum number of operations in a generated workload.
 pub const OPERATIONS_MAX: u32 = 1_000_000;
-/// The maximum number of keys in a generated workload, and the maximum size of a key or value in bytes.
+/// The maximum number of keys in a generated workload. It also limits the size of a key or value in bytes, and the
+/// number of writes in a `load` fault.
 pub const KEYS_MAX: u32 = 1 << 16;
-/// The maximum number of times that a fault may recur.
+/// The maximum number of occurrences of a repeated fault.
 pub const FLAPS_MAX: u32 = 1000;
 /// The valid range of a rate limit, in bytes per second.
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
@@ -94,7 +95,8 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     liveness(scenario).map_err(in_directive("liveness"))
 }
 
-/// The checks of etcd calls know no other writer of their keys and leases, and no refusal by a quota or an alarm.
+/// Validates the etcd workload. The checks of etcd calls assume that nobody else writes the keys and leases that these
+/// calls use, and that no quota or alarm refuses a write.
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     let etcd = scenario.workload.etcd;
     require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
@@ -228,7 +230,7 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
 }
 
 impl Scenario {
-    /// The stable members, whose faults end for the liveness phase; empty if the scenario has no such phase.
+    /// The stable members, whose faults end when the liveness phase begins; empty if the scenario has no such phase.
     pub fn stable_members(&self) -> Vec<NodeId> {
         match &self.liveness {
             Liveness::Off => Vec::new(),

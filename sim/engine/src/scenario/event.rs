@@ -5,7 +5,7 @@ use iosdb_core::{
     message::{ForwardOutcome, PeerMessage},
 };
 
-/// The kinds of messages, named like their variants. Client messages form one kind for each direction.
+/// The kinds of messages, named like the variants of [`PeerMessage`]. Client messages form one kind for each direction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MessageKind {
     Hello,
@@ -167,7 +167,7 @@ impl Subject {
     }
 }
 
-/// An action of a node that a plan can wait for. Undocumented variants are trace events ([`Note`]).
+/// An action of a node that a plan can wait for. The variants without a comment stand for trace events ([`Note`]).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EventKind {
     /// `sends KIND`: a message leaves for one receiver.
@@ -178,7 +178,7 @@ pub enum EventKind {
     Outputs,
     /// `writes`: a disk operation begins.
     Writes,
-    /// `syncs`: a disk operation has ended, and the node is about to be notified (or has been).
+    /// `syncs`: a disk operation has ended, and the node is about to be notified or has been notified.
     Syncs,
     Opens,
     Bootstraps,
@@ -239,15 +239,16 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// The lowest `position` of a *step*: an event that a node reports about itself. Lower positions belong to
-    /// messages, outputs and disk operations.
+    /// The lowest `position` of a *step*, which here means a trace event. Lower positions belong to messages, outputs
+    /// and disk operations.
     pub const FIRST_STEP: u32 = 83;
 
     pub fn is_step(self) -> bool {
         self.position() >= Self::FIRST_STEP
     }
 
-    /// A unique number below 128 for each event. Each kind of message has one number for sending and one for receiving.
+    /// A unique number below 128 for each kind of event. Each kind of message has one number for sending and one for
+    /// receiving.
     pub fn position(self) -> u32 {
         match self {
             EventKind::Sends(kind) => kind as u32,
@@ -341,7 +342,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn event_numbers_are_unique_and_below_128() {
+    fn event_positions_are_unique_and_below_128() {
         let kinds = MessageKind::NAMES.iter().map(|(kind, _)| *kind);
         let message_events = kinds.flat_map(|kind| [EventKind::Sends(kind), EventKind::Receives(kind)]);
         let events: Vec<_> = EventKind::NAMES.iter().map(|(event, _)| *event).chain(message_events).collect();

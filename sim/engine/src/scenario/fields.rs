@@ -1,5 +1,5 @@
-//! Directives of the form `name key=value ...`. Each record has one table of keys, which is used for parsing, printing
-//! and spelling suggestions.
+//! Directives of the form `name key=value ...`. Each directive sets the fields of a [`Record`], which has one table of
+//! keys. That table is used for parsing, printing and spelling suggestions.
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;
@@ -51,7 +51,7 @@ impl Value for Span {
     }
 }
 
-/// An inclusive range; a single value is both its minimum and its maximum.
+/// An inclusive range; a single value is read as both the minimum and the maximum.
 impl Value for (Span, Span) {
     fn read(text: &str) -> Result<Self, String> {
         let (low, high) = text.split_once("..").unwrap_or((text, text));

@@ -21,7 +21,7 @@ pub(crate) fn operation(rest: &mut Words<'_>) -> Result<Operation, String> {
     Ok(Operation { mode, verbs })
 }
 
-/// Parses the rest of a `set` line.
+/// Parses the rest of a `set` line, which describes an override.
 pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
     let decision = rest.next("delay, drop, duplicate or sync")?;
     if decision == "sync" {
@@ -34,8 +34,8 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
     let endpoint_or_any = |name| if name == "any" { Ok(None) } else { Endpoint::parse(name).map(Some) };
     let (from, to) = (endpoint_or_any(from)?, endpoint_or_any(to)?);
-    let message = rest.next("a kind of message, or any")?;
-    let kind = if message == "any" { None } else { Some(kind(message)?) };
+    let kind_name = rest.next("a kind of message, or any")?;
+    let kind = if kind_name == "any" { None } else { Some(kind(kind_name)?) };
     let (mut at_view, mut index, mut nth) = (None, None, None);
     while let Some((key, value)) = rest.pair() {
         match key {

@@ -87,7 +87,7 @@ pub struct Scenario {
     pub workload: Workload,
     /// Conditions and actions, in the order written. Lines that become due at the same time act in this order.
     pub plan: Vec<Line>,
-    /// Random decisions that are set by hand. The first match applies.
+    /// Decisions that are set by hand instead of at random. The first override that matches a decision applies.
     pub overrides: Vec<Override>,
     /// The length of the safety phase, the part of the run in which faults are injected. Lines of the plan do not act
     /// after it.
@@ -138,9 +138,10 @@ pub struct Cluster {
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
-    /// that knows only some members is given stable ones, because any other member can stay down permanently.
+    /// that knows only some members is given stable ones (see [`Liveness::Core`]), because any other member can stay
+    /// down permanently.
     pub known_members: u8,
-    /// The timeout of one attempt. After it, the client retries with another member.
+    /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
     /// The deadline of an operation. After it, the client ends the operation as not done or unknown.
     pub client_deadline: Span,
@@ -307,14 +308,14 @@ pub enum Liveness {
 }
 
 impl Cluster {
-    /// Whether the history has room for all changes of a run.
+    /// Whether the store's history has room for all changes of a run.
     pub(crate) fn keeps_whole_history(&self) -> bool {
         self.history_bytes >= DEFAULT_HISTORY_BYTES
     }
 }
 
 impl Scenario {
-    /// Whether an alarm or the quota may refuse every put for ever.
+    /// Whether an alarm or the quota may cause every put to be refused for the rest of the run.
     pub(crate) fn may_refuse_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX
     }

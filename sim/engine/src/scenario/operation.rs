@@ -152,7 +152,7 @@ pub struct Workload {
     pub reads: Percent,
     /// The share of participant reads among reads.
     pub participant: Percent,
-    /// The share of stale reads among the remaining reads.
+    /// The share of stale reads among the reads that are not participant reads.
     pub stale: Percent,
     /// The share of deletions among writes.
     pub deletes: Percent,
@@ -171,7 +171,7 @@ pub struct Workload {
     /// The number of lockers: clients that compete for a claim, such as a lock.
     pub lockers: u8,
     pub claim: ClaimKind,
-    /// The number of clients that observe the holder, if there are lockers.
+    /// The number of clients that observe who holds the claim, if there are lockers.
     pub observers: u8,
     /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
     /// timeouts, refused values and compacted watches.
@@ -192,9 +192,10 @@ pub struct Workload {
 /// Clients that speak etcd's protocol, through the gateways of the members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EtcdWorkload {
-    /// The number of such clients. They are the first clients, and send their operations as etcd calls.
+    /// The number of etcd clients. They have the lowest client ids, and send their operations as etcd calls.
     pub clients: u8,
-    /// The total number of further calls, with random options, to the services for keys, cluster and maintenance.
+    /// The total number of calls in addition to those operations. They have random options, and go to the services for
+    /// keys, cluster and maintenance.
     pub calls: u32,
     /// The total number of requests on watch streams.
     pub watch_requests: u32,
@@ -202,8 +203,8 @@ pub struct EtcdWorkload {
     pub lease_calls: u32,
     /// Whether some calls use JSON over HTTP/1.1 instead of gRPC.
     pub uses_json: bool,
-    /// If not zero, the bytes of a stream's flow control window, of its unread replies, of a watch's credit, and of a
-    /// fragment.
+    /// If not zero, the value in bytes of four limits: a stream's flow control window, a stream's unread replies, a
+    /// watch's credit, and the size of a fragment.
     pub buffer_bytes: u32,
 }
 
@@ -272,24 +273,24 @@ impl Workload {
 
     /// The `number`-th generated operation of a client, counted from 1.
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
-        let key = |decision: u64| [u64::from(client), u64::from(number), decision];
-        let percent = |decision| choose.between(0, 99, Stream::Operation, &key(decision));
+        let choice_key = |decision: u64| [u64::from(client), u64::from(number), decision];
+        let roll = |decision| choose.between(0, 99, Stream::Operation, &choice_key(decision));
         let verb = |position: u64, read: bool| self.verb(choose, client, number, position, read);
-        if percent(0) < u64::from(self.reads.0) {
+        if roll(0) < u64::from(self.reads.0) {
             let mode = match () {
-                () if percent(3) < u64::from(self.participant.0) => ReadMode::Participant,
-                () if percent(4) < u64::from(self.stale.0) => ReadMode::Stale,
+                () if roll(3) < u64::from(self.participant.0) => ReadMode::Participant,
+                () if roll(4) < u64::from(self.stale.0) => ReadMode::Stale,
                 () => ReadMode::Leader,
             };
             return Operation { mode, verbs: vec![verb(0, true)] };
         }
-        if percent(1) >= u64::from(self.multi.0) {
+        if roll(1) >= u64::from(self.multi.0) {
             return Operation::by_leader(vec![verb(0, false)]);
         }
-        let count = choose.between(2, 4, Stream::Operation, &key(2));
+        let count = choose.between(2, 4, Stream::Operation, &choice_key(2));
         let mut operation = Operation::by_leader(Vec::new());
         for position in 0..count {
-            operation.verbs.push(verb(position, percent(10 + position) < 40));
+            operation.verbs.push(verb(position, roll(10 + position) < 40));
             if operation.writes_twice() {
                 let key = operation.verbs.pop().as_ref().and_then(Verb::written_key).unwrap_or_default().to_vec();
                 operation.verbs.push(Verb::Get(key));
@@ -303,11 +304,11 @@ impl Workload {
         let draw =
             |high, what| choose.between(0, high, Stream::Watch, &[u64::from(client), u64::from(number), what, 0, 0]);
         let has_random_keys = self.random_clients > 0 && draw(2, 6) > 0;
-        let name = |what| match has_random_keys {
+        let draw_key = |what| match has_random_keys {
             true => random_key(draw(u32::MAX.into(), what)).to_vec(),
             false => format!("k{}", draw(u64::from(self.keys.max(1)) - 1, what)).into_bytes(),
         };
-        let (first, end) = (name(0), name(1));
+        let (first, end) = (draw_key(0), draw_key(1));
         let keys = match draw(3, 2) {
             0 => Keys::ALL,
             1 => Keys::From(&first),
@@ -327,36 +328,36 @@ impl Workload {
         let draw = |low, high, what: u64| {
             choose.between(low, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
-        let name = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
+        let key = format!("k{}", draw(0, u64::from(self.keys.max(1)) - 1, 0)).into_bytes();
         if read {
             return match draw(0, 19, 1) {
                 0 | 1 => Verb::Count,
-                2 | 3 => Verb::Exists(name),
+                2 | 3 => Verb::Exists(key),
                 // A `list` operation involves all keys, which makes histories expensive to check. So most runs have
                 // none.
                 4 if choose.chance(250_000, Stream::Operation, &[u64::MAX]) => {
                     let prefix = if draw(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
-                    Verb::List { prefix, limit: draw(0, 5, 6) as u32, from: name, keys_only: draw(0, 1, 7) == 0 }
+                    Verb::List { prefix, limit: draw(0, 5, 6) as u32, from: key, keys_only: draw(0, 1, 7) == 0 }
                 }
-                _ => Verb::Get(name),
+                _ => Verb::Get(key),
             };
         }
         let roll = draw(0, 99, 2);
         let (deletes, cas) = (u64::from(self.deletes.0), u64::from(self.cas.0));
         let value = self.padded(format!("{client}.{number}.{position}"));
         if roll < deletes {
-            Verb::Delete(name)
+            Verb::Delete(key)
         } else if roll < deletes + cas && draw(0, 7, 5) == 0 {
-            Verb::Absent(name, value)
+            Verb::Absent(key, value)
         } else if roll < deletes + cas {
-            Verb::Cas(name, self.guess_expected_value(choose, client, number, position), value)
+            Verb::Cas(key, self.guess_expected_value(choose, client, number, position), value)
         } else {
-            Verb::Put(name, value)
+            Verb::Put(key, value)
         }
     }
 
-    /// Guesses the expected value for a compare-and-set: a value that some client might have written recently. A
-    /// compare-and-set that never matched would test nothing.
+    /// Guesses the expected value for a compare-and-set: a value that some client might have written recently. If the
+    /// expected value never matched, compare-and-set would test nothing.
     fn guess_expected_value(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let draw = |high, what: u64| {
             choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])

@@ -11,7 +11,7 @@ use super::{
 use iosdb_core::{NodeId, Span};
 use std::fmt;
 
-/// The number of priorities. A message with the lowest priority is delayed by `RANKS - 1` steps.
+/// The number of priorities. A message with the lowest priority is delayed by `RANKS - 1` times `step`.
 pub const RANKS: u64 = 4;
 
 /// The relative order of messages on different links between members.
@@ -20,11 +20,11 @@ pub enum Order {
     /// The order follows from the independent delays of the messages.
     #[default]
     Independent,
-    /// `order priorities links|nodes step=TIME`: each message is delayed by a number of steps that depends on its
-    /// priority. Priorities are keyed random choices, drawn again at every `rerank` of the plan.
+    /// `order priorities links|nodes step=TIME`: each message is delayed by a multiple of `step` that depends on the
+    /// message's priority. Priorities are random, and are drawn again at every `rerank` of the plan.
     Priorities {
         by: RankedBy,
-        /// The delay between two adjacent priorities.
+        /// The difference in delay between two adjacent priorities.
         step: Span,
     },
     /// `order slow-link nX>nY TIME`: one link is slower than all others.

@@ -1,5 +1,5 @@
-//! Parses the text of a scenario. Every error has a line number, and suggests a similar known word if there is one. The
-//! result has passed [`super::check`].
+//! Parses the text of a scenario. Every error has a line number, and suggests a similar known word if there is one. A
+//! parsed scenario has passed [`super::check`].
 
 use super::{
     Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Scenario, Trigger,
@@ -63,9 +63,9 @@ impl FromStr for Scenario {
             return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
         }
         let mut reader = Reader::default();
-        for (number, line) in (1..).zip(text.lines()) {
-            let words = split(line).map_err(|message| ParseError { line: number, message })?;
-            reader.line(number, &words).map_err(|message| ParseError { line: number, message })?;
+        for (line_number, line) in (1..).zip(text.lines()) {
+            let words = split(line).map_err(|message| ParseError { line: line_number, message })?;
+            reader.read_line(line_number, &words).map_err(|message| ParseError { line: line_number, message })?;
         }
         reader.finish()
     }
@@ -82,7 +82,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn line(&mut self, number: usize, words: &[Word]) -> Result<(), String> {
+    fn read_line(&mut self, line_number: usize, words: &[Word]) -> Result<(), String> {
         let Some(first) = words.first() else { return Ok(()) };
         let name = first.unquoted().ok_or("a directive must not be quoted")?;
         let Some(directive) = DIRECTIVES.into_iter().find(|directive| *directive == name) else {
@@ -96,21 +96,21 @@ impl Reader {
             "at" | "when" | "before" | "after" => {
                 let condition = self.condition(directive, &mut rest)?;
                 self.scenario.plan.push(Line { condition, action: Action::read(&mut rest)? });
-                self.plan_line_numbers.push(number);
+                self.plan_line_numbers.push(line_number);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
-                self.override_line_numbers.push(number);
+                self.override_line_numbers.push(line_number);
             }
-            single => {
-                if let Some((_, line)) = self.seen_directives.iter().find(|(seen, _)| *seen == single) {
-                    return Err(format!("a second \"{single}\"; the first is in line {line}"));
+            unique => {
+                if let Some((_, line)) = self.seen_directives.iter().find(|(seen, _)| *seen == unique) {
+                    return Err(format!("a second \"{unique}\"; the first is in line {line}"));
                 }
-                self.seen_directives.push((single, number));
-                self.unique_directive(single, &mut rest)?;
+                self.seen_directives.push((unique, line_number));
+                self.unique_directive(unique, &mut rest)?;
             }
         }
-        rest.end()
+        rest.expect_end()
     }
 
     /// Parses a directive that may occur only once.
@@ -158,7 +158,7 @@ impl Reader {
                     parsed.ok_or_else(|| format!("\"{text}\" is not an operation of a client, such as c0.1"))?;
                 Ok(Condition::After { client, operation })
             }
-            when => trigger(when == "before", rest).map(Condition::Event),
+            when_or_before => trigger(when_or_before == "before", rest).map(Condition::Event),
         }
     }
 
@@ -168,15 +168,15 @@ impl Reader {
                 format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT_VERSION}\"");
             return Err(ParseError { line: 1, message });
         }
-        let line_of = |position: &Location| match position {
-            Location::Plan(line) => self.plan_line_numbers[*line],
-            Location::Override(line) => self.override_line_numbers[*line],
+        let line_of = |location: &Location| match location {
+            Location::Plan(position) => self.plan_line_numbers[*position],
+            Location::Override(position) => self.override_line_numbers[*position],
             Location::Directive(name) => {
                 self.seen_directives.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line)
             }
         };
         match check::first_error(&self.scenario) {
-            Some((position, message)) => Err(ParseError { line: line_of(&position), message }),
+            Some((location, message)) => Err(ParseError { line: line_of(&location), message }),
             None => Ok(self.scenario),
         }
     }
@@ -188,7 +188,7 @@ pub(crate) struct Words<'a> {
 }
 
 impl<'a> Words<'a> {
-    /// The next unquoted word. `what` describes the expected word in errors.
+    /// The next word, which must not be quoted. `what` describes the expected word in errors.
     pub fn next(&mut self, what: &str) -> Result<&'a str, String> {
         let word = self.word(what)?;
         word.unquoted().ok_or_else(|| format!("{} must not be quoted; expected {what}", word.to_text()))
@@ -225,7 +225,7 @@ impl<'a> Words<'a> {
         pair
     }
 
-    fn end(&self) -> Result<(), String> {
+    fn expect_end(&self) -> Result<(), String> {
         match self.words.first() {
             Some(word) => Err(format!("unexpected word: {}", word.to_text())),
             None => Ok(()),

@@ -18,7 +18,7 @@ pub enum Condition {
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
-    /// `after cX.N`: the N-th operation of a client has ended, whether answered, refused or abandoned by the client.
+    /// `after cX.N`: the N-th operation of a client has ended: it was answered or refused, or the client gave up.
     /// Operations are counted from 1, in the order in which they start.
     After {
         client: u8,
@@ -75,7 +75,7 @@ impl Endpoint {
     }
 }
 
-/// A decision set by hand instead of being drawn. It applies only in the safety phase.
+/// A decision that the scenario sets, so that it is not drawn at random. It applies only in the safety phase.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Override {
     /// `set delay|drop|duplicate FROM>TO KIND ...`: sets the outcome of matching messages.
@@ -98,7 +98,7 @@ pub enum Override {
     /// `set sync NODE nth=K ...`: sets the outcome of one disk operation of a node.
     Sync {
         node: NodeId,
-        /// The number of the node's disk operation, counted from 1 over the whole run, across restarts.
+        /// Selects the node's n-th disk operation, counted from 1 over the whole run, across restarts.
         nth: u32,
         effect: SyncEffect,
     },

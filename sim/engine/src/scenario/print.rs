@@ -36,15 +36,15 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "ios-scenario {FORMAT_VERSION}")?;
         writeln!(f, "expect {}", self.expect)?;
-        record(f, "cluster", &self.cluster)?;
+        write_record(f, "cluster", &self.cluster)?;
         writeln!(f, "seed {}", self.seed)?;
-        record(f, "network", &self.network)?;
-        record(f, "client-network", &self.client_network)?;
+        write_record(f, "network", &self.network)?;
+        write_record(f, "client-network", &self.client_network)?;
         if self.order != Order::Independent {
             writeln!(f, "{}", self.order)?;
         }
-        record(f, "disk", &self.disk)?;
-        record(f, "processor", &self.processor)?;
+        write_record(f, "disk", &self.disk)?;
+        write_record(f, "processor", &self.processor)?;
         if !self.clocks.is_empty() {
             write!(f, "clocks")?;
             for (node, ppm) in &self.clocks {
@@ -52,12 +52,12 @@ impl fmt::Display for Scenario {
             }
             writeln!(f)?;
         }
-        record(f, "workload", &self.workload)?;
+        write_record(f, "workload", &self.workload)?;
         for line in &self.plan {
             writeln!(f, "{line}")?;
         }
-        for entry in &self.overrides {
-            writeln!(f, "{entry}")?;
+        for override_line in &self.overrides {
+            writeln!(f, "{override_line}")?;
         }
         writeln!(f, "run {}", self.run)?;
         if self.liveness != Scenario::default().liveness {
@@ -70,7 +70,7 @@ impl fmt::Display for Scenario {
     }
 }
 
-fn record<R: Record>(f: &mut fmt::Formatter<'_>, name: &str, record: &R) -> fmt::Result {
+fn write_record<R: Record>(f: &mut fmt::Formatter<'_>, name: &str, record: &R) -> fmt::Result {
     let settings = record.settings();
     if settings.is_empty() { Ok(()) } else { writeln!(f, "{name} {}", settings.join(" ")) }
 }

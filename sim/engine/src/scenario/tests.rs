@@ -86,7 +86,7 @@ run 3s
 liveness core=n1,n2,n3,n4 within=5s
 "##;
 
-/// Directives that are too long for the text above.
+/// `CLUSTER` and `WORKLOAD` are too long to fit in the text above. They replace the placeholders of the same name.
 const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 index_exclusivity=on implicit_commit=on clients=3 \
     known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
     election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms explicit_commit=on \

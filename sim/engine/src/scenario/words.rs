@@ -29,7 +29,7 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut rest = line.trim_start();
     while !rest.is_empty() && !rest.starts_with('#') {
         let (word, after) = match rest.strip_prefix('"') {
-            Some(quoted) => quoted_word(quoted)?,
+            Some(after_quote) => quoted_word(after_quote)?,
             None => bare_word(rest)?,
         };
         words.push(word);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn words_quotes_and_comments() {
+    fn split_handles_words_quotes_and_comments() {
         check("", &[]);
         check("  # all comment", &[]);
         check("at 1ms  put k#1 # tail", &[(b"at", false), (b"1ms", false), (b"put", false), (b"k#1", false)]);

@@ -1,7 +1,7 @@
 //! A scenario as lines of text that can be removed and changed.
 //!
 //! Shrinking works on the text for two reasons. The text leaves out default values, so removing a word resets a setting
-//! to its default. And people will read the text, so its size is the one to minimize. A draft need not be a valid
+//! to its default. And people will read the text, so it should be as short as possible. A draft need not be a valid
 //! scenario; parsing shows whether it is.
 
 use crate::scenario::Scenario;
@@ -41,10 +41,10 @@ impl Draft {
         Size { lines: self.lines.len(), words, characters: self.lines.iter().map(String::len).sum() }
     }
 
-    /// The positions of lines that may be removed: all except the seed and the length of the run.
+    /// The positions of lines that may be removed: all except the header, the seed and the length of the run.
     pub(crate) fn removable_lines(&self) -> Vec<usize> {
         let is_removable =
-            |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
+            |position: &usize| !["seed ", "run "].iter().any(|name| self.lines[*position].starts_with(name));
         (HEADER_LINES..self.lines.len()).filter(is_removable).collect()
     }
 
@@ -52,7 +52,7 @@ impl Draft {
     pub(super) fn setting_lines(&self) -> Vec<usize> {
         let directives =
             ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
-        let has_settings = |line: &String| directives.iter().any(|word| line.starts_with(word));
+        let has_settings = |line: &String| directives.iter().any(|name| line.starts_with(name));
         (0..self.lines.len()).filter(|position| has_settings(&self.lines[*position])).collect()
     }
 
@@ -117,18 +117,18 @@ impl Draft {
         Self { lines }
     }
 
-    /// A copy without one member (`n`) or client (`c`). Those with higher numbers are renumbered, and lines and words
-    /// that refer to the removed one are dropped.
+    /// A copy without the member or client that has the number `removed`. `kind` is `n` for a member, `c` for a client.
+    /// Those with higher numbers are renumbered, and lines and words that refer to the removed one are dropped.
     pub(super) fn without_endpoint(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEADER_LINES => Some(line.clone()),
-            _ => line_without(line, kind, removed),
+            _ => line_without_endpoint(line, kind, removed),
         });
         Self { lines: lines.collect() }
     }
 }
 
-fn line_without(line: &str, kind: char, removed: u8) -> Option<String> {
+fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> {
     let mut words: Vec<String> = Vec::new();
     for word in line.split(' ') {
         match renumbered(word, kind, removed) {
@@ -195,7 +195,7 @@ pub(super) fn rounder_values(word: &str) -> Vec<String> {
     found.into_iter().map(|value| prefix.clone() + &value).collect()
 }
 
-/// A time or a number rounded to one significant digit, then to two.
+/// A time or a number rounded down to one significant digit, then to two.
 fn round(text: &str) -> Vec<String> {
     if let Ok(span) = crate::scenario::parse::span(text) {
         return roundings(span.0).map(|nanos| Span(nanos).to_string()).collect();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_links_keeps_the_links_between_other_members() {
+    fn removing_a_member_keeps_the_other_links_of_a_list() {
         let before = draft(
             "ios-scenario 1\nexpect ok\norder slow-link n1>n2 4ms\nat 1ms cut n0>n1 n0>n2 for=2ms times=3 gap=1ms\n\
              at 1ms clog n1>c0\nwhen n2 sends Accept clog n1>n2 n2>n0",

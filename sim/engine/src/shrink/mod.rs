@@ -2,9 +2,9 @@
 //!
 //! A reduction is kept only if the run then violates the same property ([`Violation::property`]). So a scenario that
 //! loses an entry never shrinks to one that merely times out. Other violations found on the way are saved separately.
-//! Random decisions are keyed by what they decide ([`crate::choice`]), so removing one part leaves the other decisions
-//! unchanged. That makes delta debugging (Zeller and Hildebrandt 2002) effective; `passes.rs` describes the order of
-//! the passes.
+//! Each random decision is a hash of the seed and of what it decides about ([`crate::choice`]), so removing one part of
+//! a scenario leaves the other decisions unchanged. That makes delta debugging (Zeller and Hildebrandt 2002) effective;
+//! `passes.rs` describes the order of the passes.
 //!
 //! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
 //! scenario shrinks to the same result on any machine.
@@ -78,7 +78,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     let violation = outcome.violation.clone()?;
     let scenario = Scenario { expect: Expect::Violation(violation.oracle), ..scenario.clone() };
     let draft = Draft::of(&scenario);
-    let before = draft.size();
+    let original_size = draft.size();
     let mut shrinker = Shrinker {
         runner,
         target_violation: (violation.oracle, violation.property()),
@@ -90,7 +90,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     };
     shrinker.all_passes();
     let Shrinker { best, runs, is_budget_exhausted, other_violations, .. } = shrinker;
-    let sizes = (before, best.draft.size());
+    let sizes = (original_size, best.draft.size());
     Some(Shrunk {
         events: best.outcome.events,
         scenario: best.scenario,
@@ -102,7 +102,7 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
     })
 }
 
-/// A draft that fails in the same way as the original, with its run.
+/// A draft that fails in the same way as the original, with the outcome of its run.
 #[derive(Clone)]
 struct FailingDraft {
     draft: Draft,
@@ -125,7 +125,7 @@ struct Shrinker<'r> {
 }
 
 impl Shrinker<'_> {
-    /// Runs a draft, and makes it the best one if it fails in the same way. Returns whether it failed that way.
+    /// Runs a draft, and makes it `best` if it fails in the same way as the original. Returns whether it did.
     fn attempt(&mut self, draft: &Draft) -> bool {
         let found = self.reproduce(draft);
         let still_fails = found.is_some();
@@ -135,7 +135,7 @@ impl Shrinker<'_> {
         still_fails
     }
 
-    /// Runs a draft. Returns it if it fails in the same way.
+    /// Runs a draft, and returns it if it fails in the same way as the original.
     fn reproduce(&mut self, draft: &Draft) -> Option<FailingDraft> {
         if *draft == self.best.draft {
             return None;

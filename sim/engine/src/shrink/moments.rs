@@ -8,7 +8,7 @@ use iosdb_core::Span;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
-/// If a trigger's `nth` would exceed this value, the trigger filters by index instead, which is easier to read.
+/// If a trigger without filters needs an `nth` above this value, it filters by index and peer, which is easier to read.
 const NTH_MAX: u32 = 3;
 
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
@@ -23,11 +23,12 @@ pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moment
         Some(Target::Node(node)) => Some(node),
         _ => None,
     };
-    let preceding = moments.partition_point(|moment| moment.time <= *time);
+    let preceding_count = moments.partition_point(|moment| moment.time <= *time);
     let is_relevant = |moment: &&Moment| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
-    let candidates: Vec<&Moment> = moments[..preceding].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
+    let candidates: Vec<&Moment> =
+        moments[..preceding_count].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
     let line = |moment: &&Moment| {
-        let trigger = trigger(moment, &moments[..preceding], node.map_or(NodeSelector::Any, NodeSelector::Node));
+        let trigger = trigger(moment, &moments[..preceding_count], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
     candidates.iter().map(line).collect()
@@ -49,10 +50,10 @@ fn is_distinctive(moment: &Moment) -> bool {
 /// A trigger for the event `moment`, one of `moments`. The trigger waits for the nth event of that kind or, if n is
 /// large, for the nth one with the same index and peer.
 fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
-    let this = &moment.event;
-    let plain = Trigger {
+    let event = &moment.event;
+    let unfiltered = Trigger {
         who,
-        event: this.kind,
+        event: event.kind,
         index: None,
         view: None,
         peer: None,
@@ -60,18 +61,18 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
         before: false,
         delay: Span::ZERO,
     };
-    let filtered = Trigger { index: this.index.map(|index| index.0), peer: this.peer, ..plain.clone() };
+    let filtered = Trigger { index: event.index.map(|index| index.0), peer: event.peer, ..unfiltered.clone() };
     let count = |trigger: &Trigger| {
         let matching = |other: &&Moment| {
-            let that = &other.event;
+            let other_event = &other.event;
             other.number <= moment.number
-                && that.kind == this.kind
-                && (who == NodeSelector::Any || that.node == this.node)
-                && (trigger.index.is_none() || that.index == this.index)
-                && (trigger.peer.is_none() || that.peer == this.peer)
+                && other_event.kind == event.kind
+                && (who == NodeSelector::Any || other_event.node == event.node)
+                && (trigger.index.is_none() || other_event.index == event.index)
+                && (trigger.peer.is_none() || other_event.peer == event.peer)
         };
         moments.iter().filter(matching).count() as u32
     };
-    let nth = count(&plain);
-    if nth <= NTH_MAX { Trigger { nth, ..plain } } else { Trigger { nth: count(&filtered).max(1), ..filtered } }
+    let nth = count(&unfiltered);
+    if nth <= NTH_MAX { Trigger { nth, ..unfiltered } } else { Trigger { nth: count(&filtered).max(1), ..filtered } }
 }

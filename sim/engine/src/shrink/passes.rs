@@ -1,11 +1,11 @@
 //! The shrinking passes, the most effective first.
 //!
 //! 1. End the run at the failure, and remove lines that never acted.
-//! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failure found at random is often
-//!    smaller than the result of careful reduction.
+//! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failing scenario found at
+//!    random is often smaller than the result of careful reduction.
 //! 3. Repeat until nothing improves: remove lines, members, clients and operations, and reset settings to their
 //!    defaults.
-//! 4. Round values, and replace times by the protocol events that they stand for.
+//! 4. Round values, and replace times by the protocol events that happen just before them.
 
 use super::{Draft, FailingDraft, RUN_COST_EVENTS, Shrinker, draft::rounder_values, moments};
 use crate::{
@@ -34,8 +34,8 @@ impl Shrinker<'_> {
         for _ in 0..ROUNDS_MAX {
             let before = self.best.draft.size();
             self.drop_lines();
-            self.drop_parts();
-            self.drop_members();
+            self.drop_optional_words();
+            self.resize_cluster();
             self.drop_clients();
             self.drop_operations();
             self.drop_settings();
@@ -61,8 +61,8 @@ impl Shrinker<'_> {
             self.attempt(&Draft::of(&scenario));
             return;
         }
-        // A violation found at the end may also appear in a shorter run. The time limit of the liveness phase stays
-        // unchanged, because with too short a limit every run would fail.
+        // This oracle decides only at the end of a run, but a shorter run may violate it too. The time limit of the
+        // liveness phase stays unchanged, because with too short a limit every run would fail.
         for eighths in [1, 2, 4, 6] {
             let mut scenario = self.best.scenario.clone();
             let run = Span(round_up(scenario.run.0 * eighths / 8));
@@ -99,8 +99,8 @@ impl Shrinker<'_> {
                 break;
             }
         }
-        if let Some(best) = found.into_iter().min_by_key(|best| best.draft.size()) {
-            self.best = best;
+        if let Some(smallest) = found.into_iter().min_by_key(|failing| failing.draft.size()) {
+            self.best = smallest;
             self.end_at_the_failure();
             self.drop_unused_lines();
         }
@@ -113,10 +113,11 @@ impl Shrinker<'_> {
             let mut begin = 0;
             loop {
                 let lines = self.best.draft.removable_lines();
-                let Some(out) = lines.get(begin..(begin + chunk).min(lines.len())).filter(|out| !out.is_empty()) else {
+                let Some(removed) = lines.get(begin..(begin + chunk).min(lines.len())).filter(|part| !part.is_empty())
+                else {
                     break;
                 };
-                if !self.attempt(&self.best.draft.without_lines(out)) {
+                if !self.attempt(&self.best.draft.without_lines(removed)) {
                     begin += chunk;
                 }
             }
@@ -125,7 +126,7 @@ impl Shrinker<'_> {
     }
 
     /// Removes optional parts of plan lines: single links in a list, repetitions, and the gaps between repetitions.
-    fn drop_parts(&mut self) {
+    fn drop_optional_words(&mut self) {
         let mut line = 0;
         while line < self.best.draft.line_count() {
             let mut word = self.best.draft.words(line).len();
@@ -146,7 +147,7 @@ impl Shrinker<'_> {
 
     /// Resizes the cluster to three members, the size that readers expect. A smaller cluster is enlarged, provided
     /// that the run still fails.
-    fn drop_members(&mut self) {
+    fn resize_cluster(&mut self) {
         let mut member = self.best.scenario.cluster.nodes;
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
             member -= 1;
@@ -190,11 +191,11 @@ impl Shrinker<'_> {
     fn drop_settings(&mut self) {
         let mut nth = 0;
         while let Some(&line) = self.best.draft.setting_lines().get(nth) {
-            let lines = self.best.draft.line_count();
+            let line_count = self.best.draft.line_count();
             let mut chunk = self.best.draft.words(line).len() - 1;
-            while chunk > 0 && self.best.draft.line_count() == lines {
+            while chunk > 0 && self.best.draft.line_count() == line_count {
                 let mut begin = 1;
-                while self.best.draft.line_count() == lines && begin < self.best.draft.words(line).len() {
+                while self.best.draft.line_count() == line_count && begin < self.best.draft.words(line).len() {
                     let end = (begin + chunk).min(self.best.draft.words(line).len());
                     if !self.attempt(&self.best.draft.without_words(line, begin..end)) {
                         begin = end;
@@ -202,7 +203,7 @@ impl Shrinker<'_> {
                 }
                 chunk /= 2;
             }
-            nth += usize::from(self.best.draft.line_count() == lines);
+            nth += usize::from(self.best.draft.line_count() == line_count);
         }
     }
 
@@ -212,14 +213,14 @@ impl Shrinker<'_> {
                 continue;
             }
             for word in 0..self.best.draft.words(line).len() {
-                let lines = self.best.draft.line_count();
+                let line_count = self.best.draft.line_count();
                 let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
                 for new in rounder_values(&value) {
                     if self.attempt(&self.best.draft.with_word(line, word, &new)) {
                         break;
                     }
                 }
-                if self.best.draft.line_count() != lines {
+                if self.best.draft.line_count() != line_count {
                     return;
                 }
             }
@@ -253,7 +254,7 @@ impl Shrinker<'_> {
     }
 }
 
-/// Ends the safety phase at the given time and removes lines due after it.
+/// Ends the safety phase at the time `run`, and removes the lines that are due later.
 fn end_at(scenario: &mut Scenario, run: Span) {
     scenario.run = run;
     scenario.plan.retain(|line| !matches!(line.condition, Condition::At(time) if time.0 > run.0));
@@ -274,8 +275,9 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
     });
 }
 
-/// A new run with at most three members, two clients and ten operations. Odd-numbered runs keep the original cluster
-/// settings, in case one of those causes the failure.
+/// A new scenario, generated from the seed `number`, with at most three members, two clients and ten operations. If
+/// `number` is odd and the failure is not one of liveness, the scenario keeps the other cluster settings of `original`,
+/// in case one of them causes the failure.
 pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let fresh = generate(Profile::Swarm, number);
@@ -293,7 +295,7 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
-        // etcd clients allow no quota, and their further calls need the whole history.
+        // etcd clients cannot be combined with a quota or alarms. `calls` and `lease_calls` need the whole history.
         if scenario.may_refuse_puts() {
             scenario.workload.etcd = Default::default();
         } else if !scenario.cluster.keeps_whole_history() {

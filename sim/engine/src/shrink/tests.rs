@@ -151,7 +151,7 @@ fn time_is_replaced_by_preceding_event() {
 }
 
 #[test]
-fn fresh_tiny_runs_are_tiny_and_legal() {
+fn tiny_drafts_are_tiny_and_valid() {
     let original = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
     let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny_draft(&original, number)).collect();
     assert!(drafts.len() > 70, "{} of 100", drafts.len());

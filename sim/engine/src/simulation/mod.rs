@@ -100,7 +100,7 @@ impl Simulation {
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
-        let on_progress = |fails| _ = failed.fetch_or(fails, Ordering::Relaxed);
+        let on_progress = |run_failed| _ = failed.fetch_or(run_failed, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.
         sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &on_progress).failures.into_iter().next()
     }
@@ -129,8 +129,8 @@ impl Simulation {
     /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
     /// messages, elections at any time, and a crash at any write. `docs/exploring.md` says what is left out.
     ///
-    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. The search ends after
-    /// `millions` million states; a million states take about 60 MB.
+    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. The limit on the
+    /// number of states is `millions` times one million; a million states take about 60 MB.
     pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
         let mut cluster = explore::parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
         // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.
@@ -152,7 +152,8 @@ impl Simulation {
         Ok(exploration)
     }
 
-    /// The program for an exploration: the service and the first random writes, one for each index.
+    /// The program for an exploration: the service, and the first writes among the random requests. Each log index
+    /// gets one of these writes.
     fn program(&self) -> Result<Program, String> {
         let requests =
             (1..=SAMPLED_REQUESTS).map(|number| (self.subject.request)(&mut Random::new(Chooser::new(0), 0, number)));

@@ -7,7 +7,7 @@ use iosdb_core::{
     service::{Access, ApplyContext, Captured, RequestError},
 };
 
-/// Sums up single bytes.
+/// A service that adds the first byte of each write to a total.
 #[derive(Clone, Debug, Default)]
 struct Adder {
     total: u64,

@@ -1,8 +1,8 @@
 //! The writes that a member must refuse before it proposes them, because of an alarm or the quota.
 //!
-//! A store above its quota still admits leases and short leased keys into a reserve for locks. Up to a ceiling, it
-//! also admits writes that barely grow it. A simulated store with a quota is far smaller than both the reserve and the
-//! ceiling, so the model assumes that neither limit is reached.
+//! A store above its quota still admits leases and short leased keys; they use extra space, the *reserve* for locks. Up
+//! to a ceiling on its size, the store also admits writes that add only a few bytes. A simulated store with a quota is
+//! far smaller than both the reserve and the ceiling, so the model assumes that neither limit is reached.
 
 use super::{Entry, State, StoreModel, execution::Execution};
 use iosdb_core::{
@@ -51,19 +51,19 @@ impl Execution<'_> {
     /// against the state before the request, ignoring the effects of earlier operations in the request.
     fn growth_bytes(&mut self, operations: List<'_, Operation<'_>>) -> i64 {
         let entries = &self.before.entries;
-        let new_entry = |length: usize, has_lease: bool| match has_lease && length <= RESERVED_ENTRY_BYTES_MAX {
+        let new_entry_bytes = |length: usize, has_lease: bool| match has_lease && length <= RESERVED_ENTRY_BYTES_MAX {
             true => 0,
             false => ENTRY_BYTES as i64 + length as i64,
         };
         let growth = |operation| match operation {
             Operation::Put(Put { key, value: Some(value), lease, .. }) => match entries.get(key) {
                 Some(old) => value.len() as i64 - old.value.len() as i64,
-                None => new_entry(key.len() + value.len(), lease != PutLease::To(LeaseId::NONE)),
+                None => new_entry_bytes(key.len() + value.len(), lease != PutLease::To(LeaseId::NONE)),
             },
             Operation::PutSequential { prefix, value, lease } => {
-                new_entry(prefix.len() + value.len(), lease != LeaseId::NONE)
+                new_entry_bytes(prefix.len() + value.len(), lease != LeaseId::NONE)
             }
-            Operation::Increment { key, .. } if entries.get(key).is_none() => new_entry(key.len(), false),
+            Operation::Increment { key, .. } if entries.get(key).is_none() => new_entry_bytes(key.len(), false),
             Operation::Delete { keys, limit, .. } => {
                 entries.within(keys).iter().take(limit as usize).map(|entry| -(entry.bytes() as i64)).sum()
             }

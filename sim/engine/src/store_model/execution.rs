@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 /// The size of a deletion event in bytes, not counting its key.
 const DELETION_BYTES: usize = 53;
-/// The outcome of an operation that has no result.
+/// The tag that encodes the outcome of an operation without a result.
 const DONE: u8 = 11;
 
 /// The encoded outcome of an operation.
@@ -118,17 +118,18 @@ impl<'a> Execution<'a> {
         self.first_lease_id.is_none()
     }
 
+    /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         spend(&mut self.visited_keys, 1, self.model.limits.request_keys)
     }
 
-    fn reserve(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+    fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
         spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
     }
 
     pub fn push_pair(&mut self, pair: Pair<'_>, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
         let mut encoded = encode_list(&[pair]);
-        self.reserve(encoded.len())?;
+        self.spend_reply_bytes(encoded.len())?;
         pairs.append(&mut encoded);
         Ok(())
     }
@@ -139,7 +140,7 @@ impl<'a> Execution<'a> {
         let old = self.state.entries.get(key).cloned();
         let value = match (value, &old) {
             (Some(value), _) => value,
-            (None, Some(old)) => self.reserve(old.value.len()).map(|()| &old.value[..])?,
+            (None, Some(old)) => self.spend_reply_bytes(old.value.len()).map(|()| &old.value[..])?,
             (None, None) => return Err(ExecutionError::KeyNotFound(key.into())),
         };
         self.write(key, value, lease)?;
@@ -158,7 +159,7 @@ impl<'a> Execution<'a> {
         let number = number.ok_or_else(|| ExecutionError::NotANumber(key.into()))?;
         let sum = number.checked_add(by).ok_or_else(|| ExecutionError::Overflow(key.into()))?;
         self.write(key, sum.to_string().as_bytes(), lease)?;
-        Ok(numbers(4, &[sum.cast_unsigned()]))
+        Ok(tagged_numbers(4, &[sum.cast_unsigned()]))
     }
 
     fn write(&mut self, key: &[u8], value: &[u8], lease: PutLease) -> Result<(), ExecutionError> {
@@ -171,7 +172,7 @@ impl<'a> Execution<'a> {
             let mut bytes = other_keys.map(|entry| DELETION_BYTES + entry.key.len()).sum();
             spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)?;
         }
-        self.check_first_change(key)?;
+        self.check_no_rewrite(key)?;
         let revision = self.before.revision.next();
         let old = self.state.entries.get(key).map(|entry| entry.metadata);
         let lease = match lease {
@@ -189,7 +190,7 @@ impl<'a> Execution<'a> {
         let found = self.state.entries.within(keys).to_vec();
         let (deleted, rest) = found.split_at(found.len().min(limit as usize));
         for entry in deleted {
-            self.check_first_change(&entry.key)?;
+            self.check_no_rewrite(&entry.key)?;
             self.visit()?;
             spend(&mut self.deletion_bytes, DELETION_BYTES + entry.key.len(), self.model.limits.deletion_bytes)?;
         }
@@ -211,7 +212,7 @@ impl<'a> Execution<'a> {
         self.changes.push(Change { revision, deleted: true, after, before });
     }
 
-    fn check_first_change(&self, key: &[u8]) -> Result<(), ExecutionError> {
+    fn check_no_rewrite(&self, key: &[u8]) -> Result<(), ExecutionError> {
         let is_rewrite = self.changes.iter().any(|change| change.after.key == key);
         if is_rewrite && !self.may_rewrite { Err(ExecutionError::DuplicateKey(key.into())) } else { Ok(()) }
     }
@@ -242,7 +243,7 @@ impl<'a> Execution<'a> {
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         leases.insert(id, Lease { ttl, end: *log_time + ttl });
-        Ok(numbers(7, &[id.0, ttl.0]))
+        Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }
 
     fn refresh(&mut self, id: LeaseId) -> Span {
@@ -255,8 +256,8 @@ impl<'a> Execution<'a> {
         let Lease { ttl, end } = self.lease(id)?;
         let mut keys = Vec::new();
         self.state.entries.attached_to(id).filter(|_| with_keys).for_each(|entry| (&entry.key[..]).encode(&mut keys));
-        self.reserve(keys.len())?;
-        Ok([numbers(9, &[id.0, ttl.0, end.since(self.state.log_time).0]), with_length(&keys)].concat())
+        self.spend_reply_bytes(keys.len())?;
+        Ok([tagged_numbers(9, &[id.0, ttl.0, end.since(self.state.log_time).0]), with_length(&keys)].concat())
     }
 
     fn list_leases(&self, from: LeaseId) -> Vec<u8> {
@@ -283,12 +284,12 @@ fn with_length(bytes: &[u8]) -> Vec<u8> {
     encode_list(&[bytes])
 }
 
-fn numbers(tag: u8, numbers: &[u64]) -> Vec<u8> {
+fn tagged_numbers(tag: u8, numbers: &[u64]) -> Vec<u8> {
     [tag].into_iter().chain(numbers.iter().flat_map(|number| number.to_le_bytes())).collect()
 }
 
-/// The outcome of a range or a deletion. `next` is present if more keys remain.
+/// The outcome of a range or a deletion. `next` is the continuation key; it is present if more keys remain.
 pub(super) fn found_outcome(tag: u8, count: usize, pairs: &[u8], next: Option<&[u8]>) -> Vec<u8> {
     let more = vec![u8::from(next.is_some())];
-    [numbers(tag, &[count as u64]), with_length(pairs), more, with_length(next.unwrap_or_default())].concat()
+    [tagged_numbers(tag, &[count as u64]), with_length(pairs), more, with_length(next.unwrap_or_default())].concat()
 }

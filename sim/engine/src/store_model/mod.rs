@@ -21,7 +21,7 @@ use std::{
     rc::Rc,
 };
 
-/// The overhead of one change in the history, in bytes. Its key and the replaced value count in addition.
+/// The fixed size of one change in the history, in bytes. The lengths of its key and of the replaced value are added.
 const CHANGE_BYTES: u64 = 160;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -212,7 +212,7 @@ impl StoreModel {
         self.state.next_lease_id = Some(first);
     }
 
-    /// Begins a batch that has a log time. Due leases expire earliest first, each at a revision of its own.
+    /// Begins a batch that has a log time. Expired leases end, the earliest first, each at a revision of its own.
     pub fn begin_batch(&mut self, log_time: Time, history_bytes_max: u64) {
         (self.state.log_time, self.history_bytes_max) = (log_time, history_bytes_max);
         let ends = self.state.leases.iter().map(|(id, lease)| (lease.end, *id));
@@ -233,8 +233,8 @@ impl StoreModel {
     pub fn write(&mut self, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         let mut execution = Execution::new(self, &self.state);
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
-        let (reply, is_executed) = execution.answer(request);
-        if is_executed {
+        let (reply, takes_effect) = execution.answer(request);
+        if takes_effect {
             self.commit(execution.finish());
         }
         reply
@@ -253,7 +253,7 @@ impl StoreModel {
             let bytes = CHANGE_BYTES + (change.after.key.len() + replaced_bytes) as u64;
             self.history.push_back((change.revision, bytes));
             self.history_bytes += bytes;
-            // A watch never reports an entry that existed only inside a request.
+            // As the previous entry, a watch reports the one from before the request, never one that the request wrote.
             change.before = change.before.and(before.entries.get(&change.after.key).cloned());
             self.changes.push(change);
         }
@@ -262,8 +262,8 @@ impl StoreModel {
             self.copies.insert(self.state.revision, self.state.entries.clone());
         }
         while let Some(&(revision, bytes)) = self.history.front() {
-            let is_full = has_changes && self.history_bytes > self.history_bytes_max;
-            if revision >= self.state.oldest && !(is_full && revision < self.state.revision) {
+            let is_history_full = has_changes && self.history_bytes > self.history_bytes_max;
+            if revision >= self.state.oldest && !(is_history_full && revision < self.state.revision) {
                 break;
             }
             self.state.oldest = self.state.oldest.max(revision.next());

@@ -38,7 +38,8 @@ pub fn random_key(number: u64) -> &'static [u8] {
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
-    /// The last lease granted to this client. No other store-assigned id is used, as it may belong to another client.
+    /// The last lease granted to this client. Requests use no other id that the store has assigned, because that lease
+    /// may belong to another client.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
 }
@@ -111,7 +112,7 @@ impl RandomRequests<'_> {
 
     fn range(&mut self) -> Range<'static> {
         let part = *self.random.pick(&[Part::Entries, Part::Entries, Part::Keys, Part::Count]);
-        // Other workloads may have large values, which would change the load.
+        // A read of all keys omits the values: those of other workloads may be large enough to change the load.
         let keys = if part != Part::Entries && self.one_in(3) { Keys::ALL } else { self.keys() };
         let mut range = Range { part, limit: self.limit(), ..Range::new(keys) };
         if self.one_in(2) {
@@ -149,7 +150,7 @@ impl RandomRequests<'_> {
         Compare { keys, relation, target: *self.random.pick(&targets) }
     }
 
-    /// The metadata of a random existing key within `keys`. `None` stands for all keys that begin with `~`.
+    /// The metadata of a random existing key within `keys`. If `keys` is `None`, within all keys that begin with `~`.
     fn metadata(&mut self, keys: Option<Keys<'_>>) -> Metadata {
         match self.state.entries.within(keys.unwrap_or(Keys::From(KEYS[0]))) {
             [] => Metadata::default(),
@@ -191,7 +192,7 @@ impl RandomRequests<'_> {
         })
     }
 
-    /// No lease, or a lease that most likely exists.
+    /// Either `LeaseId::NONE`, or the id of a lease that most likely exists.
     fn lease(&mut self) -> LeaseId {
         let lease = if self.one_in(4) { self.granted_lease } else { *self.random.pick(&LEASES) };
         let is_wanted = if self.state.leases.contains_key(&lease) { !self.one_in(4) } else { self.one_in(12) };

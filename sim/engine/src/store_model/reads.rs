@@ -38,7 +38,7 @@ impl Execution<'_> {
         if at > self.state.revision {
             return Err(ExecutionError::FutureRevision(self.state.revision));
         }
-        // To count all keys, the store visits none, because it knows their number. So it reports no continuation key.
+        // The store knows how many keys it has, so it counts them without a visit and reports no continuation key.
         if range == (Range { at, limit, part: Part::Count, ..Range::new(Keys::ALL) }) && !self.has_changed_since(at) {
             let (count, limit) = (self.state.entries.within(keys).len(), limit as usize);
             return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
@@ -55,8 +55,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the first keys, up to the range's own limit. If a work limit of the store is reached first, a read gets
-    /// a partial page, and a write fails.
+    /// Returns the first keys, up to the range's own limit. If a work limit of the store is reached first, a read
+    /// request gets a partial page, and a write request that contains the range fails.
     fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
         let limits = self.model.limits;
         let keys_max = if part == Part::Count { limits.request_keys } else { limits.range_keys };
@@ -112,8 +112,8 @@ impl Execution<'_> {
         at != Revision(0) && (!self.changes.is_empty() || self.model.copy_at(self.state.revision).0 > at)
     }
 
-    /// The keys that count against the work limits of a read. These are the keys that exist now. A read of an earlier
-    /// state also visits the keys in the history. So the result includes every key that existed at `at`.
+    /// The keys within `keys` that count against the work limits of a read: those that exist now and, for a read of an
+    /// earlier state, also those in the history. So the result includes every such key that existed at `at`.
     fn visited_keys(&self, keys: Keys<'_>, at: Revision) -> Vec<VisitedKey> {
         let entries = self.entries_at(at);
         let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));

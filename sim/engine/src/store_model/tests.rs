@@ -51,7 +51,7 @@ impl Comparison {
         }
         let refusal = self.store.check(Access::Write, request).err().map(Refusal::from);
         assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
-        let (index, first) = (Index(self.batches.into()), self.store.revision().next());
+        let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
         let log_time = Time::ZERO + Span::millis(10 * index.0);
         let at = ApplyContext { index, position: 0, log_time, caller: Default::default() };
         self.store.advance(&at);
@@ -62,10 +62,10 @@ impl Comparison {
             assert_eq!(Reply::decode(&reply), Reply::decode(&self.model.write(index, 0, request)), "{operations:?}");
         }
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
-        let (first, mut events) = (first.max(self.store.oldest()), Vec::new());
+        let (first_revision, mut events) = (first_revision.max(self.store.oldest()), Vec::new());
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
-        self.store.events(&watch, first.into(), usize::MAX, &mut events);
-        let expected = self.model.changes_in(first, self.store.revision().next());
+        self.store.events(&watch, first_revision.into(), usize::MAX, &mut events);
+        let expected = self.model.changes_in(first_revision, self.store.revision().next());
         assert_eq!(List::new(&events).items().map(Change::of).collect::<Vec<_>>(), expected, "{operations:?}");
     }
 
@@ -114,7 +114,7 @@ fn store_agrees_with_the_model_when_replies_are_full() {
 }
 
 #[test]
-fn detects_a_store_with_another_state() {
+fn difference_between_store_and_model_is_detected() {
     let mut comparison = Comparison::new(0, 1 << 20, 1 << 30);
     let mut other = comparison.model.clone();
     comparison.run(&encode_list(&[Operation::put(b"key", b"1")]));

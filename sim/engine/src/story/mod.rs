@@ -1,8 +1,8 @@
 //! Explains a run in words: which faults mattered, what happened, and what went wrong.
 //!
 //! A line of the scenario mattered if the run no longer fails in the same way without it; each line is tested by
-//! running the scenario without it. The rest of the story leaves out events that every run has (heartbeats, syncs,
-//! single acceptances) and summarizes the time between two notable events ([`narrator`]).
+//! running the scenario without it. The rest of the story leaves out events that every run has, such as heartbeats,
+//! syncs and single acceptances. It summarizes the time between two notable events; see [`narrator`].
 
 mod narrator;
 
@@ -57,12 +57,12 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
             );
     }
     let expected = (violation.oracle, violation.property());
-    let mut fails_without = |line: usize| {
-        let Some(without) = draft.without_lines(&[line]).read() else { return false };
-        let violation = run_catching_panics(&mut |scenario| world.run(scenario), &without).violation;
+    let mut still_fails_without = |line: usize| {
+        let Some(reduced) = draft.without_lines(&[line]).read() else { return false };
+        let violation = run_catching_panics(&mut |scenario| world.run(scenario), &reduced).violation;
         violation.is_some_and(|violation| (violation.oracle, violation.property()) == expected)
     };
-    let needed: Vec<usize> = lines.into_iter().filter(|line| !fails_without(*line)).collect();
+    let needed: Vec<usize> = lines.into_iter().filter(|line| !still_fails_without(*line)).collect();
     if needed.is_empty() {
         text += "  No single line of the scenario: without any one of them, the same property is still violated.\n";
     }

@@ -19,12 +19,12 @@ use std::{
 const DETAILED_OPERATIONS_MAX: u32 = 12;
 /// The number of recent events that are kept in case a violation follows.
 const RECENT_EVENTS_MAX: usize = 4000;
-/// The maximum number of recent events (steps) that are printed for a violation.
-const LAST_STEPS_MAX: usize = 16;
-/// The maximum length of a printed step.
-const STEP_WIDTH: usize = 160;
-/// Steps are filtered by the violation's index only if at least this many match.
-const INDEX_STEPS_MIN: usize = 4;
+/// The maximum number of recent events that are printed for a violation, under the heading "The last steps".
+const LAST_EVENTS_MAX: usize = 16;
+/// The maximum length of a printed event, in characters.
+const EVENT_WIDTH: usize = 160;
+/// If at least this many of the relevant events mention the violation's log index, only those are printed.
+const INDEX_EVENTS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct Narrator {
     summary: Summary,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
-    /// Members that started for the first time since the last sentence. `first_start` is when the earliest one did.
+    /// Members that started for the first time since the last sentence. `first_start` is the earliest such start.
     started_members: Vec<NodeId>,
     first_start: Time,
     /// The latest events as trace lines, kept in case a violation follows.
@@ -77,7 +77,7 @@ impl Narrator {
     pub(super) fn on_event(&mut self, time: Time, event: &TraceEvent) {
         if let TraceEvent::Violated(violation) = event {
             self.write_summary();
-            return self.write_last_steps(&violation.text);
+            return self.write_last_events(&violation.text);
         }
         self.remember(time, event);
         if let TraceEvent::Started { node, incarnation: 1 } = event {
@@ -101,7 +101,7 @@ impl Narrator {
     }
 
     /// Prints the latest events of the members named in a violation.
-    fn write_last_steps(&mut self, violation: &str) {
+    fn write_last_events(&mut self, violation: &str) {
         let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
             names.filter(|word| is_member(word)).map(str::to_string).collect()
@@ -113,15 +113,15 @@ impl Narrator {
         let index = index_in(violation);
         let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
         let mut last: Vec<&(Time, String)> =
-            self.recent_events.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_STEPS_MAX).collect();
-        if last.len() < INDEX_STEPS_MIN {
-            last = self.recent_events.iter().rev().filter(is_relevant).take(LAST_STEPS_MAX).collect();
+            self.recent_events.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
+        if last.len() < INDEX_EVENTS_MIN {
+            last = self.recent_events.iter().rev().filter(is_relevant).take(LAST_EVENTS_MAX).collect();
         }
         last.reverse();
         let mut text = String::from("\nThe last steps\n");
-        for (time, step) in last {
-            let end = step.char_indices().nth(STEP_WIDTH).map_or(step.len(), |(end, _)| end);
-            writeln!(text, "  {} {}", timestamp(*time), &step[..end]).expect("writing to a string cannot fail");
+        for (time, event) in last {
+            let end = event.char_indices().nth(EVENT_WIDTH).map_or(event.len(), |(end, _)| end);
+            writeln!(text, "  {} {}", timestamp(*time), &event[..end]).expect("writing to a string cannot fail");
         }
         self.text += &text;
     }
@@ -251,7 +251,7 @@ impl Narrator {
     }
 }
 
-/// Describes a fault.
+/// Describes a fault, its consequence or its end. `None` if the event deserves no sentence.
 fn describe_fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
         TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),

@@ -83,7 +83,7 @@ fn many_operations_are_summarized() {
 }
 
 #[test]
-fn necessary_lines_precede_the_last_steps() {
+fn story_lists_necessary_lines_before_the_last_steps() {
     let story = story(
         "expect violation liveness\nat 100ms c0 put k v\nat 300ms pause n0 for=3ms\nrun 500ms\nliveness within=1us",
     );

@@ -17,7 +17,7 @@ pub(crate) struct ClientOperation<'a> {
     pub is_read: bool,
     pub request: &'a [u8],
     pub began: u64,
-    /// The position of the operation's end; `u64::MAX` if the client does not know that it was executed.
+    /// The position of the operation's end; `u64::MAX` if the client does not know that the operation was executed.
     pub ended: u64,
     /// The reply, if the client got one.
     pub reply: Option<&'a [u8]>,
@@ -42,33 +42,33 @@ impl ServiceUnderTest {
         let mut model = model();
         let mut reads = UnmatchedReads::new(operations, executed);
         reads.match_state(&*model, 0)?;
-        for (count, position) in (1..).zip(executed) {
+        for (write_count, position) in (1..).zip(executed) {
             let operation = &operations[*position];
             let expected = model.write(operation.request);
-            // A retried request can get the abridged form of its reply.
-            let is_abridged = |reply: &[u8]| {
+            // A retried request can get the brief form of its reply.
+            let is_brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::write_brief_reply(&self.service, &expected, &mut brief);
                 reply == brief
             };
-            if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_abridged(reply)) {
+            if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_brief(reply)) {
                 return Err(format!("{operation} got {}, and the model says {}", text(reply), text(&expected)));
             }
-            reads.match_state(&*model, count)?;
+            reads.match_state(&*model, write_count)?;
         }
         Ok(())
     }
 }
 
-/// Checks that every answered write took effect and no refused write did, in an order consistent with real time.
+/// Checks that every answered write took effect, that no refused write did, and that the order agrees with real time.
 fn check_order(operations: &[ClientOperation], executed: &[usize]) -> Result<(), String> {
     let mut latest_begun: Option<&ClientOperation> = None;
     for operation in executed.iter().map(|position| &operations[*position]) {
         if operation.is_refused {
             return Err(format!("{operation} took effect, and its client learned that it never would"));
         }
-        if let Some(before) = latest_begun.filter(|before| operation.ended < before.began) {
-            return Err(format!("{operation} had ended before {before} began, and took effect after it"));
+        if let Some(begun_later) = latest_begun.filter(|other| operation.ended < other.began) {
+            return Err(format!("{operation} had ended before {begun_later} began, and took effect after it"));
         }
         latest_begun = latest_begun.into_iter().chain([operation]).max_by_key(|operation| operation.began);
     }
@@ -117,21 +117,21 @@ impl<'a> UnmatchedReads<'a> {
         }
     }
 
-    /// Matches every remaining read that agrees with the state after `count` writes. Each read takes the earliest
+    /// Matches every remaining read that agrees with the state after `write_count` writes. Each read takes the earliest
     /// possible state. That leaves the most choice to later reads, which must not see an older state.
-    fn match_state(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
+    fn match_state(&mut self, model: &dyn Model, write_count: usize) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state.
         let mut earliest_end = u64::MAX;
         let mut error = None;
         self.reads.retain(|read| {
             let Read { operation, min_writes, max_writes } = *read;
             let expected = || model.read(operation.request);
-            let is_match = (min_writes..=max_writes).contains(&count)
+            let is_match = (min_writes..=max_writes).contains(&write_count)
                 && operation.began < earliest_end
                 && operation.reply == Some(&expected());
             if !is_match {
                 earliest_end = earliest_end.min(operation.ended);
-                if count >= max_writes && error.is_none() {
+                if write_count >= max_writes && error.is_none() {
                     let (reply, last) = (text(operation.reply.unwrap_or_default()), text(&expected()));
                     error = Some(format!(
                         "{operation} got {reply}, which matches no state during the read; the last state gives {last}"

@@ -12,7 +12,7 @@
 //! | if the leader is in the set, the whole set follows it | the same bound |
 //! | in that case, none of the set keeps refusing requests for lack of a leader, capacity or disk | the same bound |
 //! | a member of the set answers every request | [`World::answer_bound`] |
-//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
+//! | a leader outside the set answers every request, or refuses it once replaced | the sum of both bounds |
 //!
 //! In addition, at all times a member that does not lead answers or refuses every request within
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
@@ -34,8 +34,8 @@ use std::collections::BTreeSet;
 const TIMELY_DIVISOR: u64 = 8;
 /// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` in `core/`.
 const RESEND_MAX: u64 = 16;
-/// The number of election timeouts that a forwarded command may wait behind bulk data, first for an index and then for
-/// its execution. This is twice `BULK_GRACE_TIMEOUTS` in `core/`.
+/// The number of election timeouts that a forwarded command may wait behind bulk data. It may wait once to get an index
+/// and once to be executed, so this is twice `BULK_GRACE_TIMEOUTS` in `core/`.
 const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
@@ -49,6 +49,7 @@ pub(super) struct Availability {
     large_batches: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
+    /// The number of members.
     nodes: usize,
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
     /// paired with itself) records the disturbances of the members themselves.
@@ -137,7 +138,7 @@ impl Availability {
         self.disturb_link(id, id, until);
     }
 
-    /// Called when a member's process has ended, which closes its connections.
+    /// Called when a member's process has ended. The member's connections are then closed.
     pub(super) fn on_stop(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].waiting.clear();
         self.disturb(id, now);
@@ -270,14 +271,20 @@ impl World {
 
     // ---- Bounds.
 
-    /// How long a healthy set may be without a leader: four attempts of two election timeouts each. A follower
-    /// campaigns between one and two election timeouts after it has last heard from a leader or a candidate. An attempt
-    /// fails if two members campaign at once, or if the candidate lacks too much of the log. Three attempts are enough;
-    /// the fourth leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, that quorum
-    /// may elect a member that lacks entries, and then a second such member. A lease that was granted to the last
-    /// leader, or that a restarted member may have granted, delays the first attempt. If a new leader's first proposals
-    /// are lost, the leader resends them a few at a time: for a window of 512, that takes longer than four attempts.
-    /// Late duplicates of a dead leader's heartbeats also add time, because they make that leader seem alive.
+    /// How long a healthy set may be without a leader: four election attempts of two election timeouts each.
+    ///
+    /// A follower campaigns between one and two election timeouts after it has last heard from a leader or a candidate.
+    /// An attempt fails if two members campaign at once, or if the candidate lacks too much of the log. Three attempts
+    /// are enough; the fourth leaves room for members that wait longer.
+    ///
+    /// Four things extend the bound:
+    /// - A phase 1 quorum that is smaller than a majority may elect a member that lacks entries, and then a second such
+    ///   member. So each member by which the smallest phase 2 quorum exceeds a majority adds one attempt.
+    /// - A lease that was granted to the last leader, or that a restarted member may have granted, delays the first
+    ///   attempt.
+    /// - If a new leader's first proposals are lost, the leader resends them a few at a time. For a window of 512, that
+    ///   takes longer than four attempts.
+    /// - Late duplicates of a dead leader's heartbeats make that leader seem alive.
     pub(super) fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -301,9 +308,10 @@ impl World {
         interval.times(proposals / per_retry)
     }
 
-    /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
-    /// round, its own round, the current read index request, and its own request. Each of the four times out after an
-    /// election timeout plus at most one retry interval. At a leader, each delegate in turn may time out.
+    /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the quorum round
+    /// in progress, for its own round, for the read index request in progress, and for its own read index request. Each
+    /// of these four waits ends after an election timeout plus at most one retry interval. At a leader, each delegate
+    /// in turn may time out.
     ///
     /// Requests may also queue. The bound assumes one request per batch, and adds half an election timeout for each
     /// window of queued requests. It uses the current length of the queue, or the length when a waiting request
@@ -439,8 +447,8 @@ impl World {
         }
     }
 
-    /// Resets a request's waiting time while its client or member is paused. Drops requests whose connection the
-    /// client has closed.
+    /// For the member at `position`: resets a request's waiting time while its client or the member is paused, or the
+    /// member's clock is frozen. Drops requests whose connection the client has closed.
     fn postpone_answers(&mut self, position: usize, now: Time) {
         let process = &self.processes[position];
         let is_suspended = process.paused || process.clock.is_frozen(now);
@@ -467,6 +475,7 @@ impl World {
         window == 1 && (max_batch == 1 || max_batch_bytes < 2 * (workload.value as usize + 100))
     }
 
+    /// Records for coverage that a healthy member served a request while something was disturbed after `since`.
     fn mark_served_during_faults(&mut self, healthy: NodeSet, since: Time) {
         let served = self.availability.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
         let has_served = served

@@ -11,14 +11,14 @@ use iosdb_core::{
 
 /// The lowest tag of a backup request.
 const FIRST_TAG: u64 = 1000;
-/// If a member has no suitable snapshot yet, the operator asks again after this delay, up to `RETRIES_MAX` times.
+/// If a member has no recent enough snapshot yet, the operator asks again after this delay, up to `RETRIES_MAX` times.
 const RETRY_DELAY: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 
 /// A backup in progress.
 #[derive(Debug, Default)]
 pub struct BackupCopy {
-    /// Distinguishes this copy from earlier copies, so that late answers to them are ignored.
+    /// Numbers the backups of a run. It is part of the tag, so that late answers for an earlier backup are ignored.
     number: u64,
     source: Option<(NodeId, DurableSnapshot)>,
     stream: Vec<u8>,
@@ -33,7 +33,7 @@ impl BackupCopy {
 }
 
 impl World {
-    /// Starts a backup of everything that a member has executed. A copy in progress is aborted.
+    /// Starts a backup of everything that a member has executed. A backup in progress is aborted.
     pub(super) fn begin_backup(&mut self, node: NodeId) {
         self.backup = BackupCopy { number: self.backup.number + 1, ..BackupCopy::default() };
         if let Some(request) = self.snapshot_request(node) {
@@ -99,8 +99,8 @@ impl World {
         }
     }
 
-    fn schedule_backup_request(&mut self, node: NodeId, pause: Span, request: ClientRequest) {
-        let at = self.now() + pause;
+    fn schedule_backup_request(&mut self, node: NodeId, delay: Span, request: ClientRequest) {
+        let at = self.now() + delay;
         self.queue.put(at, Class::Ready, Scheduled::Backup { node, request: Box::new(request) });
     }
 }

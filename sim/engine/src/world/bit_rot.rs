@@ -68,35 +68,37 @@ impl World {
         let (choose, (offset, length)) = (self.choose, extent);
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.read_durable(file, offset, length as usize);
-        let bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
+        let random_bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
         match damage {
-            Damage::Bit => flip_bit(&mut bytes, bits(0)),
+            Damage::Bit => flip_bit(&mut bytes, random_bits(0)),
             Damage::Zero => bytes.fill(0),
             Damage::Whole => {
                 for (position, word) in bytes.chunks_mut(8).enumerate() {
                     // Never all zeros, because that is a separate kind of damage.
-                    let noise = (bits(position as u64 + 1) | 1).to_le_bytes();
+                    let noise = (random_bits(position as u64 + 1) | 1).to_le_bytes();
                     word.copy_from_slice(&noise[..word.len()]);
                 }
             }
             Damage::Misdirected => {
-                let Some((from, count)) = self.budget.misdirection_source(choose, id, part, file, extent) else {
+                let Some((source_offset, source_length)) =
+                    self.budget.misdirection_source(choose, id, part, file, extent)
+                else {
                     return false;
                 };
-                let other = disk.read_durable(file, from, count.min(length) as usize);
+                let source_bytes = disk.read_durable(file, source_offset, source_length.min(length) as usize);
                 // A slot of zeros looks like one that was never written; rule 1 of the fault budget restricts that kind
                 // of damage.
-                if other.iter().all(|byte| *byte == 0) {
+                if source_bytes.iter().all(|byte| *byte == 0) {
                     return false;
                 }
-                bytes[..other.len()].copy_from_slice(&other);
+                bytes[..source_bytes.len()].copy_from_slice(&source_bytes);
             }
             Damage::Unreadable => return disk.make_unreadable(file, offset, length),
         }
         disk.damage(file, offset, &bytes)
     }
 
-    /// Reports the facts in a completed operation to the ghost. Returns whether any of them is a log record.
+    /// Reports the facts of a completed disk operation to the ghost. Returns whether any of them is a log record.
     pub(super) fn on_durable(&mut self, id: NodeId, action: &DiskAction) -> bool {
         let now = self.now();
         match action {
@@ -128,10 +130,10 @@ impl World {
     /// waiting records and no other disk operation is pending.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
-        let is_pending = process.paused
+        let has_work_left = process.paused
             || process.disk.in_flight().next().is_some()
             || matches!(process.deadline, Some((_, Timer::Turn)));
-        let Some(node) = process.node.as_ref().filter(|_| !is_pending) else { return };
+        let Some(node) = process.node.as_ref().filter(|_| !has_work_left) else { return };
         let status = node.status();
         if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {
             self.budget.record_repair(id);

@@ -11,11 +11,11 @@ use iosdb_core::{
 
 impl World {
     pub(super) fn format(&mut self, configuration: &Configuration) {
-        let state = self.scenario.cluster.restored.then(|| self.initial_backup(configuration));
+        let backup = self.scenario.cluster.restored.then(|| self.initial_backup(configuration));
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
             let is_spare = !configuration.members().contains(&id);
-            let actions = if is_spare { Vec::new() } else { self.format_actions(id, configuration, state.as_ref()) };
+            let actions = if is_spare { Vec::new() } else { self.format_actions(id, configuration, backup.as_ref()) };
             let process = &mut self.processes[position];
             process.is_spare = is_spare;
             for action in actions {
@@ -40,8 +40,8 @@ impl World {
     }
 
     /// The time of day on the machine of a member. The clocks of different machines differ by as much as weeks, and
-    /// change with each restart. In microseconds, each value is 1 more than a multiple of `RESTORE_GAP`, so that
-    /// recorded histories can remove the resulting offset from revisions.
+    /// change with each restart. The time, in microseconds, becomes an offset in the revisions of a restored cluster.
+    /// It is always 1 more than a multiple of `RESTORE_GAP`, so that recorded histories can remove that offset.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let gaps = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
@@ -69,14 +69,15 @@ impl World {
         configuration: &Configuration,
         state: Option<&Machine<AnyService>>,
     ) -> Vec<DiskAction> {
-        let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);
+        let random_word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);
         match state {
             Some(state) => {
-                let restoration = Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, word(1));
+                let restoration =
+                    Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, random_word(1));
                 restoration.expect("the counters of an empty state cannot overflow").collect()
             }
             None => {
-                let nonce = DiskNonce(u128::from(word(0)) << 64 | u128::from(word(1)));
+                let nonce = DiskNonce(u128::from(random_word(0)) << 64 | u128::from(random_word(1)));
                 journal::format(id, nonce, configuration)
             }
         }

@@ -27,7 +27,7 @@ impl Lane {
     }
 }
 
-/// A piece or an ack in transit. Only pieces that ask for an ack or announce a backlog are simulated in this way.
+/// A piece or an ack in transit. A piece gets such a signal only if it asks for an ack or announces a backlog.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneSignal {
     /// The sender and the receiver of the lane.
@@ -43,6 +43,7 @@ enum SignalKind {
 }
 
 impl LaneSignal {
+    /// The sender and the receiver of the signal. An ack travels against the direction of its lane.
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
             SignalKind::Piece { .. } => self.lane,
@@ -67,15 +68,15 @@ impl World {
 
     /// Queues a bulk message. It is lost if there is no connection, or the outbox is full.
     pub(super) fn send_bulk(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
-        let (bytes, budget) = (message_bytes(&message) as usize, self.scenario.network.buffer);
+        let (bytes, buffer_bytes) = (message_bytes(&message) as usize, self.scenario.network.buffer);
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
         let outbox = &mut self.lane((from, to)).outbox;
         let queued = outbox.queued_bytes() as u64;
-        if is_connected && queued <= budget && outbox.push(Rc::new((key, message)), bytes) {
+        if is_connected && queued <= buffer_bytes && outbox.push(Rc::new((key, message)), bytes) {
             return self.release_pieces((from, to));
         }
         if is_connected {
-            self.observe_overflow((from.0, to.0), queued, budget);
+            self.observe_overflow((from.0, to.0), queued, buffer_bytes);
         }
         self.availability.disturb_link(from, to, self.queue.now());
     }

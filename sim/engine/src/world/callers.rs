@@ -18,7 +18,7 @@ static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
     [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
 
-/// Pairs of consecutive writes have the same caller, so that some adjacent commands in a batch share a caller.
+/// A session keeps each caller for two consecutive writes, so that some adjacent commands in a batch share a caller.
 fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     let number = (session.index.0 ^ u64::from(session.position)).wrapping_add(sequence.0 / 2);
     &CALLERS[(number % CALLERS.len() as u64) as usize]

@@ -19,12 +19,13 @@ use crate::{
 };
 use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
 
-/// The time for members to catch up before a failover, in election timeouts. If they need longer, the failover is
-/// skipped.
+/// The most time that members get to catch up before a failover, in election timeouts. If they need longer, the
+/// failover is skipped.
 const CATCH_UP_TIMEOUTS_MAX: u64 = 8;
 /// The shortest time without faults, in election timeouts.
 const QUIET_TIMEOUTS_MIN: u64 = 4;
-/// The longest time without faults, in election timeouts. If `election_bound` is longer, the shortest time is used.
+/// The longest time without faults, in election timeouts. If `election_bound` is even longer, the time without
+/// faults lasts only `QUIET_TIMEOUTS_MIN` timeouts.
 const QUIET_TIMEOUTS_MAX: u64 = 24;
 /// During the time without faults, the clients together begin this many operations per election timeout.
 const OPERATIONS_PER_TIMEOUT: u64 = 2;
@@ -41,7 +42,7 @@ pub(super) struct Calm {
 enum Stage {
     #[default]
     NotBegun,
-    /// The leader fails once all voters have executed this index.
+    /// The leader is made to fail once all stable voters have executed `index`.
     CatchUp {
         fault: LeaderFault,
         index: Index,
@@ -52,6 +53,7 @@ enum Stage {
         old_leader: NodeId,
         awaited: Option<Milestone>,
     },
+    /// The time without faults.
     Quiet {
         operations_begun: u64,
     },
@@ -94,10 +96,10 @@ impl World {
     /// Lets the members catch up before `fault` hits the leader. If `fault` is `None` or such a failover is impossible,
     /// begins the time without faults instead.
     fn prepare_failover(&mut self, fault: Option<LeaderFault>) {
-        let is_noticed = |fault: &LeaderFault| *fault == LeaderFault::Crash || self.clients_notice_power_loss();
+        let clients_notice = |fault: &LeaderFault| *fault == LeaderFault::Crash || self.clients_notice_power_loss();
         let can_lose_leader = self.expendable_leader(self.budget.stable_members()).is_some();
         let index = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
-        self.enter_stage(match fault.filter(|fault| can_lose_leader && is_noticed(fault)) {
+        self.enter_stage(match fault.filter(|fault| can_lose_leader && clients_notice(fault)) {
             Some(fault) => Stage::CatchUp { fault, index },
             None => Stage::Quiet { operations_begun: 0 },
         });
@@ -119,7 +121,7 @@ impl World {
         (can_be_replaced && self.are_all_running_members_stable()).then_some(leader)
     }
 
-    /// The stable voters, if each of them follows a leader, has an intact log, and has executed `index`.
+    /// The stable voters, if every stable member knows a leader, has an intact log, and has executed `index`.
     fn caught_up_voters(&self, index: Index) -> Option<NodeSet> {
         let mut voters = NodeSet::EMPTY;
         for id in self.budget.stable_members().iter() {

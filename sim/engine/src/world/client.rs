@@ -19,7 +19,7 @@ use iosdb_core::{
 };
 use std::collections::BTreeMap;
 
-/// A client and its machine.
+/// A client, across all its processes.
 #[derive(Debug)]
 pub struct SimClient {
     pub id: u8,
@@ -41,7 +41,7 @@ pub struct SimClient {
     pub timer: Option<(Handle, Time)>,
     /// The number of operations begun, over all incarnations.
     pub operations_begun: u32,
-    /// The number of generated operations begun.
+    /// The number of operations that the workload has generated for this client.
     pub operations_generated: u32,
     /// The operations that have not ended, as positions in the history.
     pub pending: Vec<usize>,
@@ -58,7 +58,7 @@ pub struct SimClient {
 /// The state of a client's connection to one endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EndpointState {
-    /// The number of connection attempts. It is used to recognise late answers to earlier attempts.
+    /// The number of the latest connection attempt. It is used to recognise late answers to earlier attempts.
     pub attempt: u32,
     pub connection: Option<ConnectionId>,
     /// Whether an attempt is in flight.
@@ -101,7 +101,7 @@ pub struct SimConnection {
     pub is_closed: bool,
 }
 
-/// Details that an operation's history entry lacks. The list of records is parallel to the history's operations.
+/// Details that an operation's history entry lacks. A record has the same position as its operation in the history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,

@@ -123,10 +123,10 @@ impl World {
                 self.accept_connection(client, endpoint, attempt, node)
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
-                let (client, node) = self.link_ends(connection);
-                self.network.arrived(node, client);
-                self.announce_response(client - self.scenario.cluster.nodes, connection);
-                self.deliver_to_client(client - self.scenario.cluster.nodes, item);
+                let (client_end, member_end) = self.link_ends(connection);
+                self.network.arrived(member_end, client_end);
+                self.announce_response(client_end - self.scenario.cluster.nodes, connection);
+                self.deliver_to_client(client_end - self.scenario.cluster.nodes, item);
             }
             Scheduled::ConnectionBroken { connection } => {
                 let client = self.connections[connection.0 as usize].client.0;
@@ -152,9 +152,9 @@ impl World {
     /// Handles a request, or the notification that the client closed the connection, when it reaches the member's
     /// machine.
     fn on_client_message(&mut self, connection: ConnectionId, item: Scheduled) {
-        let (client, member_end) = self.link_ends(connection);
+        let (client_end, member_end) = self.link_ends(connection);
         let (node, incarnation) = self.connections[connection.0 as usize].node;
-        self.network.arrived(client, member_end);
+        self.network.arrived(client_end, member_end);
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && process.incarnation == incarnation {
             if self.connections[connection.0 as usize].is_closed {
@@ -165,16 +165,16 @@ impl World {
             }
             if matches!(item, Scheduled::Unreadable { .. }) && !process.paused {
                 self.connections[connection.0 as usize].is_closed = true;
-                let delay = self.network.notification_delay(node.0, client, connection.0);
+                let delay = self.network.notification_delay(node.0, client_end, connection.0);
                 self.break_connection(connection, delay);
             }
-            self.enqueue_for_processor(client, node, item);
+            self.enqueue_for_processor(client_end, node, item);
             return;
         }
         let why = if process.is_running() { Loss::ConnectionClosed } else { Loss::ReceiverDown };
         if process.is_running() || !process.is_powered_off {
             // The machine is running but does not know this connection, so it responds with a reset.
-            let delay = self.network.notification_delay(node.0, client, connection.0);
+            let delay = self.network.notification_delay(node.0, client_end, connection.0);
             self.break_connection(connection, delay);
         }
         if self.listener.is_some() {
@@ -226,10 +226,10 @@ impl World {
         let is_silent = !process.is_running() && process.is_powered_off;
         if is_silent || self.network.is_blocked(client_end, node.0) || self.network.is_blocked(node.0, client_end) {
             // The client's machine retries, as TCP does, until the client cancels the attempt.
-            let caller = &self.clients[usize::from(client.0)];
+            let sim_client = &self.clients[usize::from(client.0)];
             let is_current =
                 |endpoint_state: &EndpointState| endpoint_state.is_connecting && endpoint_state.attempt == attempt;
-            if caller.incarnation == client.1 && caller.endpoints.get(endpoint).is_some_and(is_current) {
+            if sim_client.incarnation == client.1 && sim_client.endpoints.get(endpoint).is_some_and(is_current) {
                 let at = self.now() + CONNECT_RETRY_INTERVAL;
                 self.queue.put(at, Class::Ready, Scheduled::Connect { client, endpoint, attempt, node });
             }
@@ -244,7 +244,7 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::ConnectResult { client, endpoint, attempt, connection });
     }
 
-    /// The endpoint numbers of a connection in the network: first the client's, then the member's.
+    /// The numbers by which the network knows the two ends of a connection: first the client's, then the member's.
     pub(super) fn link_ends(&self, connection: ConnectionId) -> (u8, u8) {
         let state = &self.connections[connection.0 as usize];
         (self.scenario.cluster.nodes + state.client.0, state.node.0.0)
@@ -262,7 +262,7 @@ impl World {
         }
     }
 
-    /// Breaks all connections to an incarnation that has ended. Clients are notified if the machine can still send.
+    /// Breaks all connections to an incarnation that has ended. A client is notified unless its link is blocked.
     pub(super) fn break_connections(&mut self, node: (NodeId, IncarnationNumber)) {
         for position in 0..self.connections.len() {
             let state = self.connections[position];
@@ -290,7 +290,7 @@ impl World {
         let input = match item {
             Scheduled::BeginOperation { client, number } => return self.begin_generated(client, number),
             Scheduled::ClientTimer { .. } => ClientInput::Wake,
-            // The next process begins its own recipes.
+            // This process is closing. The next process begins its own recipes.
             Scheduled::Claim { .. } if client.close_deadline.is_some() => return,
             Scheduled::Claim { step, .. } => {
                 let inputs = self.step_claim(client_id, *step);
@@ -321,8 +321,8 @@ impl World {
                     self.clients[usize::from(client_id)].endpoints[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
-                // The notification may have overtaken the result of the connection attempt. Clear the flag, so that the
-                // client's first request causes another notification.
+                // The notification may have overtaken the result of the connection attempt. Clear `is_broken`, so that
+                // the client's first request causes another notification.
                 None => return self.connections[connection.0 as usize].is_broken = false,
             },
             Scheduled::ConnectResult { client: (_, incarnation), endpoint, attempt, connection } => {
@@ -461,12 +461,12 @@ impl World {
         connection: ConnectionId,
         key: MessageKey,
         text: String,
-        item: impl FnOnce(MessageId) -> Scheduled,
+        make_item: impl FnOnce(MessageId) -> Scheduled,
     ) {
         let link = self.link_ends(connection);
         let subject = key.subject;
         let message_id = self.next_message_id();
-        let mut item = item(message_id);
+        let mut item = make_item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
         self.check_request(bytes);
         let departs_at = self.departure_time(link, || bytes);
@@ -654,8 +654,8 @@ impl World {
         self.schedule_client_timer(client_id);
     }
 
-    /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client; it
-    /// is false if the client's process is dead.
+    /// Breaks all connections of a client, including those being opened. `notify` says whether to tell the client,
+    /// and is false if the client's process is dead.
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
         self.disconnect_etcd_client(client_id);
         for endpoint in 0..self.clients[usize::from(client_id)].endpoints.len() {
@@ -684,7 +684,7 @@ impl World {
         client.timer = Some((self.queue.put(at, Class::Ready, item), at));
     }
 
-    /// Whether a client's timer is to be ignored: either the deadline has moved, or the client is dead or paused.
+    /// Whether a client's timer is to be ignored: either no deadline of the client is due, or the client is paused.
     /// Reschedules the timer if needed.
     pub(super) fn client_timer_is_early(&mut self, (client_id, _): (u8, IncarnationNumber)) -> bool {
         let now = self.now();

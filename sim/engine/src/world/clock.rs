@@ -16,7 +16,7 @@ pub struct Clock {
     rate: u64,
     /// The latest reading.
     last_reading: Time,
-    /// Whether the clock has jumped. If so, it may be behind its latest reading.
+    /// Whether the clock has jumped. If so, the local time may be behind `last_reading`.
     has_jumped: bool,
 }
 
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_resets_monotonicity_and_healing_keeps_it() {
+    fn after_a_backward_jump_readings_go_back_on_restart_but_not_on_healing() {
         let mut clock = Clock::new(Time::ZERO, Time(1000), 0);
         clock.read(Time(500));
         clock.jump(Time(500), true, Span(300));

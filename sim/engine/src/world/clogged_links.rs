@@ -10,7 +10,7 @@ impl World {
             && self.link_of(item).is_some_and(|(from, to)| self.network.is_clogged(from, to))
     }
 
-    /// The link on which an item travels. Link state notifications use no link.
+    /// The link on which an item travels. The notification that a link is up or down travels on none.
     fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
         match item {
             Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),

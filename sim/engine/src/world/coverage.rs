@@ -27,8 +27,8 @@ impl World {
             Note::SteppedDown { why, .. } => self.outcome.marks.record_variant(why),
             Note::Committed { index, how, .. } => {
                 self.outcome.marks.record_variant(how);
-                // Everything before this index is executed but the index itself is not, so the node has deferred its
-                // execution.
+                // If everything before this index is executed but the index itself is not, the node has deferred
+                // executing it.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
             Note::Ignored(reason) => self.outcome.marks.record_variant(reason),
@@ -48,11 +48,15 @@ impl World {
         sometimes!(self.outcome, LongRecovery, recovered > applied.next());
         if let Some(Lease { duration, .. }) = self.scenario.cluster.lease {
             let now = self.now();
-            let is_silenced = |old: &Process| {
+            let is_unreachable_old_leader = |old: &Process| {
                 let handed_over_recently = old.handed_over_at.is_some_and(|at| now < at + duration);
                 handed_over_recently && old.id != id && (old.paused || self.network.is_blocked(id.0, old.id.0))
             };
-            sometimes!(self.outcome, TransferFromUnreachableLeader, self.processes.iter().any(is_silenced));
+            sometimes!(
+                self.outcome,
+                TransferFromUnreachableLeader,
+                self.processes.iter().any(is_unreachable_old_leader)
+            );
         }
     }
 

@@ -62,12 +62,12 @@ pub struct CrashDamage {
 /// Identifies an unsynced write or directory entry. A crash decides whether it survives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsyncedWrite {
-    /// The number of the operation, counted over the whole run from 1.
+    /// The number of the disk operation that made the write or entry, counted over the whole run from 1.
     pub nth: u32,
     /// The incarnation of the node that submitted it.
     pub incarnation: u32,
     pub file: FileId,
-    /// The offset in the file; `u64::MAX` stands for its directory entry.
+    /// The offset in the file; `u64::MAX` stands for the file's directory entry.
     pub offset: u64,
 }
 
@@ -154,7 +154,7 @@ impl SimDisk {
         self.operations + 1
     }
 
-    /// Whether an operation in flight is a read.
+    /// Whether `op` is in flight and is a read.
     pub fn is_read(&self, op: OpId) -> bool {
         self.in_flight().any(|(in_flight, action)| in_flight == op && matches!(action, DiskAction::Read { .. }))
     }
@@ -194,7 +194,7 @@ impl SimDisk {
         (operation.action, next)
     }
 
-    /// Simulates a process crash. `progress` decides how many writes of each running operation were made. Queued
+    /// Simulates a process crash. `progress` decides how many steps of each running operation were performed. Queued
     /// operations are dropped.
     pub fn crash_process(&mut self, mut progress: impl FnMut(UnsyncedWrite, usize) -> usize) {
         let pending = std::mem::take(&mut self.pending);

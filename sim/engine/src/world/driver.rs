@@ -2,8 +2,8 @@
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
-//! and one for the timer. A timer stays in the queue when its deadline is postponed, so it may fire early. It is then
-//! rescheduled and does not count as an event.
+//! and one for the timer. A timer stays in the queue when the deadline is postponed, so it may fire early. Such a timer
+//! is rescheduled and does not count as an event.
 
 use super::{
     Moment, World, callers,
@@ -254,14 +254,17 @@ impl World {
         process.is_running() && process.incarnation == incarnation
     }
 
-    /// Triggers the plan lines that wait for this event. Returns whether the node is still running afterwards. This
-    /// function is inlined because in nearly all cases it only tests one bit, and `event` need not even be constructed.
+    /// Triggers the plan lines that wait for this event. `before` says whether the event is about to happen or has just
+    /// happened. Returns whether the node is still running afterwards.
+    ///
+    /// Inlined because in nearly all cases it only tests one bit, and `event` need not even be constructed.
     #[inline(always)]
     fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
     }
 
-    /// Runs the triggered plan lines. This is rare, but has many call sites, so it is kept out of the hot path.
+    /// Runs the triggered plan lines. That is rare, and `trigger` is inlined in many places, so this part is kept out
+    /// of the hot path.
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
@@ -312,10 +315,10 @@ impl World {
                 true
             }
             Output::Disk { op, action } => {
-                let writes = event_of(EventKind::Writes);
-                self.trigger(&writes, true) && {
+                let write_event = event_of(EventKind::Writes);
+                self.trigger(&write_event, true) && {
                     self.submit(id, incarnation, op, action);
-                    self.trigger(&writes, false)
+                    self.trigger(&write_event, false)
                 }
             }
             Output::Note(note) => self.note(id, &note),
@@ -336,21 +339,21 @@ impl World {
         self.corrupt_state_hash(id, &mut message);
         self.mark_message(&message);
         let Subject { kind, view, index } = Subject::of(&message);
-        let outputs = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
+        let output_event = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
         let Some(message) = self.round_trip(message) else { return false };
         let key = MessageKey { subject: Subject { kind, view, index }, number: distinguishing_number(&message) };
         let mut next = to.next();
         let mut message = Some(message);
         while let Some(peer) = next {
             next = to.next();
-            let sends = ProtocolEvent { kind: EventKind::Sends(kind), node: id, view, index, peer: Some(peer) };
-            if !self.trigger(&outputs, true) || !self.trigger(&sends, true) {
+            let send_event = ProtocolEvent { kind: EventKind::Sends(kind), node: id, view, index, peer: Some(peer) };
+            if !self.trigger(&output_event, true) || !self.trigger(&send_event, true) {
                 return false;
             }
             let copy = if next.is_some() { message.clone() } else { message.take() };
             self.outcome.sent.count(kind);
             self.transmit(id, peer, key, copy.expect("there is a copy for each receiver"));
-            if !self.trigger(&sends, false) || !self.trigger(&outputs, false) {
+            if !self.trigger(&send_event, false) || !self.trigger(&output_event, false) {
                 return false;
             }
         }
@@ -415,9 +418,9 @@ impl World {
         response: ClientResponse,
     ) -> bool {
         let subject = Subject { kind: MessageKind::Response, view: None, index: None };
-        let sends =
+        let send_event =
             ProtocolEvent { kind: EventKind::Sends(subject.kind), node: id, view: None, index: None, peer: None };
-        if !self.trigger(&sends, true) {
+        if !self.trigger(&send_event, true) {
             return false;
         }
         let now = self.now();
@@ -430,16 +433,16 @@ impl World {
         let Some(response) = self.round_trip(response) else { return false };
         if is_gateway(connection) {
             self.respond_to_gateway(id, connection, response);
-            return self.trigger(&sends, false);
+            return self.trigger(&send_event, false);
         }
         let position = connection.0 as usize;
-        let current = self
+        let sim_connection = self
             .connections
             .get(position)
-            .filter(|current| current.node == (id, incarnation) && !current.is_closed)
+            .filter(|sim_connection| sim_connection.node == (id, incarnation) && !sim_connection.is_closed)
             .copied();
-        if let Some(current) = current {
-            let client = self.scenario.cluster.nodes + current.client.0;
+        if let Some(sim_connection) = sim_connection {
+            let client = self.scenario.cluster.nodes + sim_connection.client.0;
             let key = MessageKey { subject, number: connection.0 };
             let leaves_at = self.departure_time((id.0, client), || response_bytes(&response));
             let arrivals = self.send_on_link(leaves_at, (id.0, client), key);
@@ -459,7 +462,7 @@ impl World {
                 self.queue.put(time, Class::Ready, item);
             }
         }
-        self.trigger(&sends, false)
+        self.trigger(&send_event, false)
     }
 
     /// Submits a disk operation.
@@ -501,7 +504,7 @@ impl World {
         effect_of(&self.scenario.overrides[position])
     }
 
-    /// Ends a disk operation. If it succeeds, its writes are durable even if the node dies before it is notified.
+    /// Ends a disk operation. If it succeeds, its writes are durable even if the node dies before learning so.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
         let entries_need_space =
@@ -556,8 +559,8 @@ impl World {
                 DiskResult::Done
             }
         };
-        let syncs = ProtocolEvent { kind: EventKind::Syncs, node: id, view: None, index: None, peer: None };
-        if !self.trigger(&syncs, true) {
+        let sync_event = ProtocolEvent { kind: EventKind::Syncs, node: id, view: None, index: None, peer: None };
+        if !self.trigger(&sync_event, true) {
             return;
         }
         self.deliver_to_member(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
@@ -565,7 +568,7 @@ impl World {
             self.observe_repair(id);
         }
         if self.is_alive(id, incarnation) {
-            self.trigger(&syncs, false);
+            self.trigger(&sync_event, false);
         }
     }
 
@@ -576,12 +579,12 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
-        let failed = self.processes[usize::from(id.0)].restart_after_disk_error.take();
-        match (fault, failed) {
+        let restart_after_disk_error = self.processes[usize::from(id.0)].restart_after_disk_error.take();
+        match (fault, restart_after_disk_error) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
-                // A healed node always restarts. It can get here if it was paused when its disk failed in the safety
-                // phase, and has resumed in the liveness phase.
+                // A healed node always restarts. Such a node gets here if it was paused when its disk failed in the
+                // safety phase, and has resumed in the liveness phase.
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
@@ -593,7 +596,7 @@ impl World {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
-            // When state hashes differ, a leader cannot tell which is wrong unless a majority shares its hash.
+            // When state hashes differ, a leader cannot tell which is wrong unless a majority shares its own.
             (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }

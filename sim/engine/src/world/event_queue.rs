@@ -14,7 +14,7 @@ pub enum Class {
     Released = 0,
     /// Deliveries, completions, faults and client actions.
     Ready = 1,
-    /// The end of a driver's loop iteration, after everything that is ready at the same instant.
+    /// The end of a driver's loop iteration. It comes after everything that is ready at the same instant.
     Turn = 2,
 }
 
@@ -120,7 +120,7 @@ impl<T> EventQueue<T> {
         self.take_from_slot(handle)
     }
 
-    /// Takes the next item if it is due by `until`, and advances the time to it.
+    /// Takes the next item if it is due by `until`, and advances the time to the item's time.
     pub fn take(&mut self, until: Time) -> Option<T> {
         while let Some(Reverse(key)) = self.heap.peek().copied() {
             if key.time() > until {

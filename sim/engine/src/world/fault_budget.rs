@@ -1,14 +1,15 @@
 //! The fault budget: tracks the position of journal records on every disk, and decides which of them may be damaged.
 //!
 //! Damage is injected only where the protocol promises to survive it. The *stable members* are
-//! those that must make progress in the liveness phase. The rules and their reasons:
+//! those that must make progress in the liveness phase. An *id slot* identifies one record of the log, and is stored
+//! apart from the record's body; an *identity slot* is a part of the identity file. The rules and their reasons:
 //!
 //! 1. *Only damage that the node has promised to detect.* A record's body may rot once its id slot is durable: recovery
 //!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With eager seals a node
-//!    acknowledges a batch only after the slot is durable, so the body may rot from the acknowledgement on, whether or
-//!    not the slot exists. A durable slot may rot at any time. Both the body and the slot of one record may rot, unless
-//!    the slot becomes zeros: a bad body without a slot looks like a torn write, and recovery cannot tell that the
-//!    record was acknowledged.
+//!    promises to acknowledge a batch only after the slot is durable, so the body may rot from the acknowledgement on,
+//!    whether or not the slot really exists. A durable slot may rot at any time.
+//!    Both the body and the slot of one record may rot, unless the slot becomes zeros: a bad body without a slot looks
+//!    like a torn write, and recovery cannot tell that the record was acknowledged.
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
 //!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the liveness
 //!    phase, and everything else can be repaired from there. A disk is clean if it was never damaged. A damaged disk
@@ -31,11 +32,12 @@
 //!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
-//!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. For the same
-//!    reason the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
-//!    lasts for at most one incarnation. It begins after the node has taken part in the bootstrap and its incarnation
-//!    is durable, because the next incarnation must not use the same number (H14). A lie is not allowed if the node has
-//!    promised a view of its own in this incarnation, because it could lead that view again.
+//!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
+//!    goes undetected, a disk that has lied never counts as clean under rule 2, and a disk does not rot while it lies.
+//!    A lie lasts for at most one incarnation. It begins after the node has taken part in the bootstrap and its
+//!    incarnation is durable, because the next incarnation must not use the same number (H14). A lie loses no data if
+//!    the node has promised a view of its own since the lie began, because after a loss the node could lead that view
+//!    again.
 //!
 //! 6. *An old copy is restored only if no peer or every peer would detect it.* A copy taken in the latest incarnation
 //!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
@@ -49,16 +51,16 @@
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
 //!    quorums of every configuration that an operator asks for. The rules ignore a configuration once one of its
-//!    members has left, because then a phase 2 quorum of a later configuration holds everything that the old one
-//!    decided.
+//!    members has left, because then a phase 2 quorum of a later configuration holds everything that the old
+//!    configuration decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
 //! with every record in them. It is therefore never applied to a file in which the slot of a record is missing or
 //! blank.
 //!
-//! A whole log file may rot whenever rule 2 allows it, whatever its contents: without a header it cannot be mistaken
-//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to it, so
-//! the node knows what it has lost.
+//! A whole log file may rot whenever rule 2 allows it, whatever its contents: its header rots too, so it cannot be
+//! mistaken for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity file still refers to
+//! the snapshot, so the node knows what it has lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
 //! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
@@ -110,7 +112,7 @@ pub struct FaultBudget {
     allows_excess_damage: bool,
 }
 
-/// The known state of one disk.
+/// What the budget knows about one disk.
 #[derive(Clone, Debug, Default)]
 struct DiskState {
     durability: DurabilityTracker,
@@ -125,7 +127,7 @@ struct DiskState {
     before_lie: Option<Box<DiskState>>,
     /// The state of the disk when it was copied.
     copy: Option<Box<DiskState>>,
-    /// Whether it was replaced by an old copy that the other members reject.
+    /// Whether the disk was replaced by an old copy that the other members reject.
     is_rejected: bool,
 }
 
@@ -136,8 +138,9 @@ struct RecordLocation {
     view: View,
     index: Index,
     digest: Digest,
+    /// The offset and length of the record's body.
     body: (u64, u64),
-    /// The id slot, once it is durable.
+    /// The offset and length of the id slot, once it is durable.
     slot: Option<(u64, u64)>,
     /// Whether the node promises to detect damage to the body even if there is no slot.
     is_detection_promised: bool,
@@ -152,8 +155,8 @@ pub fn has_honest_intersection(configuration: &Configuration, lying_disks: NodeS
     let everyone: NodeSet = configuration.members().iter().copied().collect();
     let is_unsafe = |phase2: NodeSet| {
         // The largest set that shares only liars with the phase 2 quorum.
-        let other = everyone.difference(phase2.difference(lying_disks));
-        quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(other)
+        let phase1 = everyone.difference(phase2.difference(lying_disks));
+        quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(phase1)
     };
     !everyone.subsets().any(is_unsafe)
 }
@@ -221,7 +224,7 @@ impl FaultBudget {
         self.stable_members
     }
 
-    /// Removes a member from the stable members permanently, if the others contain a quorum of each phase. Returns
+    /// Removes a member from the stable members, if the others contain a quorum of each phase. Returns
     /// whether it was removed.
     pub fn remove_stable_member(&mut self, id: NodeId) -> bool {
         let remaining = self.stable_members.without(id);
@@ -232,12 +235,12 @@ impl FaultBudget {
         may_leave
     }
 
-    /// Makes a member stable again that [`FaultBudget::remove_stable_member`] has removed.
+    /// Makes a member stable again after [`FaultBudget::remove_stable_member`] has removed it.
     pub fn restore_stable_member(&mut self, id: NodeId) {
         self.stable_members.insert(id);
     }
 
-    /// Records that an operation is durable. Returns the facts that have become durable with it.
+    /// Records that a disk operation is durable. Returns the facts that have become durable with it.
     pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
         let DiskState { durability, records, damaged_identity_slots, snapshot, .. } =
             &mut self.disks[usize::from(id.0)];
@@ -283,8 +286,9 @@ impl FaultBudget {
     /// clean disk.
     pub fn record_recovery(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         self.damage_undetected.remove(id);
-        let restored = recovered.base == Index::ZERO || recovered.snapshot.is_some();
-        let complete = restored && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
+        let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
+        let complete =
+            has_base_state && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
         if complete {
             self.mark_clean(id);
         }
@@ -378,7 +382,7 @@ impl FaultBudget {
         self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_quorum_alone)
     }
 
-    /// Records that the copy has replaced the disk's contents. Unless `undetected` is true, the other members will
+    /// Records that the copy has replaced the disk's contents. If `undetected` is false, the other members will
     /// reject the copy.
     pub fn record_restore(&mut self, id: NodeId, undetected: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
@@ -449,11 +453,11 @@ impl FaultBudget {
         let file_allows =
             |location: &RecordLocation| damage != Damage::Unreadable || !disk.has_undetectable_record(location.file);
         let is_eligible =
-            |location: &&(usize, &RecordLocation)| location.1.allows(part, damage) && file_allows(location.1);
+            |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part, damage) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
-            Some(index) => all.iter().rev().find(|location| location.1.index == Index(index)).filter(is_eligible),
+            Some(index) => all.iter().rev().find(|numbered| numbered.1.index == Index(index)).filter(is_eligible),
             None => {
                 let eligible: Vec<&(usize, &RecordLocation)> = all.iter().filter(is_eligible).collect();
                 let last = (eligible.len() as u64).saturating_sub(1);
@@ -502,12 +506,13 @@ impl FaultBudget {
         others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), target.0, last]) as usize).copied()
     }
 
-    /// Whether this is the newest record on a disk with eager seals.
+    /// Whether seals are eager, and `record` is the position of the newest record on the disk of `id`.
     pub(super) fn is_newest_sealed_eagerly(&self, id: NodeId, record: Option<usize>) -> bool {
         self.has_eager_seals && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }
 
-    /// Records damage that has been done.
+    /// Records damage that has been done. `record` is the position of the damaged record, if any, in the disk's
+    /// `records`. `range` is the file, the offset and the length.
     pub(super) fn record_rot(
         &mut self,
         id: NodeId,
@@ -550,7 +555,7 @@ pub(super) enum RotTarget {
     Nothing,
     /// Such bytes exist, but the rules forbid damaging them.
     Forbidden,
-    /// A range of bytes: the record it belongs to, the file, and offset and length.
+    /// A range of bytes: the position of its record in the disk's `records`, the file, and offset and length.
     Bytes(Option<usize>, FileId, (u64, u64)),
     /// Any bytes of this snapshot file after its header.
     Snapshot(FileId),
@@ -563,7 +568,7 @@ pub(super) const SNAPSHOT_HEADER_BYTES: u64 = 4096;
 /// The number of bytes after a snapshot's header that rot at once.
 pub(super) const SNAPSHOT_ROT_BYTES: u64 = 64;
 
-/// Records the position of a record or of its slot.
+/// Adds the location of a journal record, or of its id slot, to `records`.
 fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
     let (view, index, digest) = match *fact {
         Fact::Accepted { view, index, digest } => (view, index, digest),
@@ -595,7 +600,7 @@ fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact,
 }
 
 impl DiskState {
-    /// A copy of the current state.
+    /// A copy of the current state, without the saved states `before_lie` and `copy`.
     fn saved_state(&self) -> Box<DiskState> {
         Box::new(DiskState { before_lie: None, copy: None, ..self.clone() })
     }

@@ -37,7 +37,8 @@ impl World {
         }
     }
 
-    /// Damages an encoded copy of this message and checks that it does not decode.
+    /// Damages an encoded copy of this message and checks that the copy does not decode. The random `bits` select the
+    /// damage.
     pub(super) fn check_damaged_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
         self.outcome.counters.count(Counter::FramesDamaged);
         let encoder = self.encoder.get_or_insert_default();
@@ -54,7 +55,8 @@ impl World {
         }
     }
 
-    /// Breaks the link at both ends after an unreadable message. The link then comes up again.
+    /// Breaks the link at both ends after an unreadable message. The link then comes up again. The random `bits` select
+    /// the delay.
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let (from, to) = (incarnation(from), incarnation(to));

@@ -1,9 +1,9 @@
 //! The final check of a run: whether the clients' history is linearizable.
 //!
-//! First the checker tries the order in which requests took effect, as the ghost saw it. If a replay in this order
-//! agrees with the model, the clients' answers and real time, the history is linearizable. This proof is cheap. If the
-//! replay disagrees, the checker searches for an order using only the clients' observations. A few percent of the runs
-//! skip the replay and always search.
+//! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
+//! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
+//! it fails, the checker searches for an order using only the clients' observations. A few percent of the runs skip the
+//! replay and always search.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// The operations that took effect, in log order.
+    /// The history positions of the operations that took effect, in log order.
     pub(super) fn execution_order(&mut self) -> Vec<usize> {
         let keyed = self.records.iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();

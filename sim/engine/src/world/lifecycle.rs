@@ -20,7 +20,8 @@ use iosdb_store::{Limits, Store};
 use std::mem;
 
 impl World {
-    /// The member that a target currently refers to. `it` is the member whose event triggered the plan line.
+    /// The member that a target currently refers to. The parameter `it` is the member whose event triggered the plan
+    /// line.
     pub(super) fn resolve(&self, target: Target, it: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),
@@ -75,8 +76,8 @@ impl World {
         }
     }
 
-    /// Removes the node and keeps its disk. Peers and clients are notified if only the process died, but not if the
-    /// machine lost power.
+    /// Ends the node's process and keeps its disk. Peers and clients are notified if only the process died, but not if
+    /// the machine lost power.
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
         self.drop_gateway(id, is_power_loss);
@@ -111,9 +112,9 @@ impl World {
         self.schedule_after(restart_after, Scheduled::Start { node: id, incarnation });
     }
 
-    /// Decides the outcome of every unsynced write: by an override of the scenario, or by a keyed random choice.
+    /// Decides the outcome of every unsynced write: by an override in the scenario, or by a keyed random choice.
     fn lose_power(&mut self, id: NodeId) {
-        let is_lost = self.end_lie(id, true);
+        let is_rolled_back = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
         let crash_damage = disk.crash_power(|unsynced| {
@@ -138,7 +139,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::PowerLost { node: id, crash_damage });
         }
-        if is_lost {
+        if is_rolled_back {
             self.outcome.counters.count(Counter::SyncsForgotten);
             self.describe(id, || FaultText {
                 label: "disk forgets",
@@ -153,7 +154,7 @@ impl World {
         counters.add(Counter::WritesReordered, u64::from(crash_damage.reordered));
     }
 
-    /// Opens a node from the contents of its disk.
+    /// Opens a node from the contents of its disk. Returns false if it is already running.
     pub(super) fn start(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let position = usize::from(id.0);
@@ -217,13 +218,13 @@ impl World {
     /// Opens a node with the program version installed on its machine. If the data directory needs a newer version, the
     /// operator installs that version. Also returns the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
-        let is_older = self.scenario.cluster.upgrades && !self.is_healed(id);
+        let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let limits = Limits { quota_bytes: self.scenario.cluster.quota_bytes, ..Limits::default() };
         let store = || AnyService::Store(Store::new(limits));
         let service = self.subject.as_ref().map_or_else(store, |subject| subject.service.clone());
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
-        let is_older = is_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
+        let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
         let older_level = || {
             self.choose.between(
                 1,
@@ -245,8 +246,8 @@ impl World {
         }
     }
 
-    /// Reports that the node's links are up or down. Both ends learn that a link is up; only the peer learns that it
-    /// is down.
+    /// Reports that the node's links are up or down. Both ends learn that a link is up; only the peer learns that a
+    /// link is down.
     fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
         let now = self.now();
         for peer in 0..self.processes.len() {
@@ -254,14 +255,14 @@ impl World {
             if other.id == id || !other.is_running() {
                 continue;
             }
-            let (other, number) = ((other.id, other.incarnation), u64::from(incarnation) << 1 | u64::from(up));
+            let (other, rng_key) = ((other.id, other.incarnation), u64::from(incarnation) << 1 | u64::from(up));
             if !up && self.network.is_blocked(id.0, other.0.0) {
                 continue;
             }
-            let peer_time = now + self.network.notification_delay(id.0, other.0.0, number);
+            let peer_time = now + self.network.notification_delay(id.0, other.0.0, rng_key);
             self.queue.put(peer_time, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
             if up {
-                let node_time = now + self.network.notification_delay(other.0.0, id.0, number);
+                let node_time = now + self.network.notification_delay(other.0.0, id.0, rng_key);
                 self.queue.put(node_time, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
             }
         }

@@ -3,9 +3,9 @@
 //!
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they keep sending. Their messages may
-//! arrive late or over half-cut links, and must not keep the stable members from making progress. There are two
-//! exceptions, in which the other members are healed too:
-//! - Their links to clients heal, because any of them may lead, and a client must be able to reach the leader.
+//! arrive late or over links that work in one direction only, and must not keep the stable members from making
+//! progress. There are two exceptions, in which the other members are healed too:
+//! - Their links to clients heal, because any of these members may lead, and a client must be able to reach the leader.
 //! - They heal completely if the bootstrap was interrupted, because bootstrap needs every initial member.
 //!
 //! The phase has two parts. In the first, clients are silent: the stable members must repair themselves without
@@ -17,9 +17,9 @@
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - Every claim to the lock ends, and its key is deleted.
 //! - All stable members have executed everything that any of them had executed when the last client finished. This is
-//!   waived if the leader is not stable, because it may be cut off from some of them forever. (The goal is fixed at
-//!   that moment because keep-alives add new entries all the time, so slower members would never catch up with a moving
-//!   goal.)
+//!   waived if the leader is not stable, because it may be cut off from some of them forever. The goal is fixed when
+//!   the last client finishes, because keep-alives add new entries all the time, and slower members would never catch
+//!   up with a moving goal.
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
 //!   the same applied index.
 //!
@@ -38,8 +38,8 @@ use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;
-/// Bounds the number of events of a run, with an allowance for each simulated second, so that a message storm does not
-/// count as progress.
+/// A run may have this many events, plus `EVENTS_PER_SECOND` for each simulated second. The limit keeps a message storm
+/// from counting as progress.
 const EVENTS_BASE: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries a failed operation of this phase.
@@ -181,9 +181,9 @@ impl World {
     }
 
     /// Schedules the next operation, or a retry, after an operation of the liveness phase has ended.
-    pub(super) fn final_operation_ended(&mut self, client_id: u8, done: bool) {
+    pub(super) fn final_operation_ended(&mut self, client_id: u8, has_succeeded: bool) {
         let client = &mut self.clients[usize::from(client_id)];
-        client.final_operations_left -= u8::from(done);
+        client.final_operations_left -= u8::from(has_succeeded);
         if client.final_operations_left > 0 {
             let at = self.now() + RETRY_DELAY;
             self.queue.put(at, Class::Ready, Scheduled::FinalOperation { client: client_id });
@@ -199,8 +199,8 @@ impl World {
         clients_done && self.has_caught_up() && self.are_watches_and_claims_done() && self.has_converged()
     }
 
-    /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, this is
-    /// no longer checked: they accept no events, and a late copy of a request may still change the store.
+    /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
+    /// is no longer checked: they accept no events, and a late copy of a request may still change the store.
     fn are_watches_and_claims_done(&self) -> bool {
         self.settles_at.is_some()
             || self.lagging_watchers().next().is_none()
@@ -224,7 +224,7 @@ impl World {
         self.leader_may_be_cut_off() || indexes.all(|pair| Some(pair) == first)
     }
 
-    /// Stops all clients. Returns the time by which everything still in flight must have finished.
+    /// Pauses all clients. Returns the time by which everything still in flight must have finished.
     fn silence_clients(&mut self) -> Time {
         for client in &mut self.clients {
             client.paused = true;
@@ -246,7 +246,7 @@ impl World {
         leader.is_some_and(|leader| !self.budget.stable_members().contains(leader))
     }
 
-    /// The commit index and the last executed index of each stable member.
+    /// The commit index and the applied index of each stable member.
     fn stable_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
         let indexes = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
         let stable = self.budget.stable_members();

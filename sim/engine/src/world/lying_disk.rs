@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! lie      syncs are reported but not performed; a power loss in this incarnation undoes all later writes
-//! copy     a copy of the directory is taken, as a reader sees it
+//! copy     a copy of the directory is taken, with the contents that a reader of its files sees
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
 //! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
-//! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, nothing reveals it, and the
-//! run continues as after a lie. If the member restarts with a lower incarnation number than the others have seen,
-//! they reject the copy: the member stops itself, is restarted as if by a supervisor, and must refuse to open.
+//! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, nothing reveals the restore,
+//! and the run continues as after a lie. If the member restarts with a lower incarnation number than the others have
+//! seen, they reject the copy: the member stops itself, is restarted as if by a supervisor, and must refuse to open.
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
 use crate::{oracle::Oracle, outcome::Counter};
@@ -23,7 +23,7 @@ pub enum DiskVersion {
     /// The latest state.
     #[default]
     Current,
-    /// An old copy that the peers would reject.
+    /// An old copy that the peers have not rejected yet, but will reject when they hear from the member.
     OldCopy,
     /// An old copy that the peers have rejected.
     Rejected,
@@ -33,8 +33,10 @@ impl World {
     /// Makes a disk start to lie about syncs, if rule 5 of the fault budget allows it.
     pub(super) fn start_lying(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
-        let copied = self.processes[usize::from(id.0)].copied_in.is_some();
-        if copied || !self.budget.may_lose_data_undetected(id) || !self.ghost().is_incarnation_durable(id, incarnation)
+        let has_copy = self.processes[usize::from(id.0)].copied_in.is_some();
+        if has_copy
+            || !self.budget.may_lose_data_undetected(id)
+            || !self.ghost().is_incarnation_durable(id, incarnation)
         {
             self.outcome.counters.count(Counter::LiesRefused);
             return false;
@@ -86,7 +88,7 @@ impl World {
         true
     }
 
-    /// The incarnation of a node, provided that its disk does not lie and is not an old copy.
+    /// The incarnation of a running node, provided that its disk does not lie and is not an old copy.
     fn incarnation_for_rollback(&self, id: NodeId) -> Option<Incarnation> {
         let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
         let node = node.as_ref().filter(|_| !disk.is_lying() && *disk_version == DiskVersion::Current);
@@ -96,15 +98,15 @@ impl World {
     /// Replaces the contents of a disk with the copy, if rules 5 and 6 of the fault budget allow it.
     pub(super) fn restore_disk(&mut self, id: NodeId) -> bool {
         let position = usize::from(id.0);
-        let Process { copied_in: copied, disk_version, .. } = &self.processes[position];
-        let Some(copied) = copied.filter(|_| *disk_version == DiskVersion::Current) else { return false };
-        let undetected = self.ghost().is_incarnation_durable(id, copied)
+        let Process { copied_in, disk_version, .. } = &self.processes[position];
+        let Some(copied_in) = copied_in.filter(|_| *disk_version == DiskVersion::Current) else { return false };
+        let undetected = self.ghost().is_incarnation_durable(id, copied_in)
             && self.budget.may_lose_data_undetected(id)
             && !self.ghost().has_campaigned(id);
-        let next = Incarnation(copied.0 + 1);
-        let is_rejected =
+        let next = Incarnation(copied_in.0 + 1);
+        let will_be_rejected =
             self.budget.may_reject_old_copy(id, self.is_bootstrapped()) && self.peers_saw_later_incarnation(id, next);
-        if !undetected && !is_rejected {
+        if !undetected && !will_be_rejected {
             self.outcome.counters.count(Counter::CopiesRefused);
             return false;
         }
@@ -147,7 +149,7 @@ impl World {
         }
     }
 
-    /// Whether a member runs on an old copy that its peers would reject.
+    /// Whether a member runs on an old copy that its peers have yet to reject.
     pub(super) fn is_old_copy(&self, id: NodeId) -> bool {
         self.processes[usize::from(id.0)].disk_version == DiskVersion::OldCopy
     }
@@ -165,8 +167,8 @@ impl World {
         others.all(|other| other.peer_incarnations[usize::from(id.0)] > incarnation)
     }
 
-    /// Whether the simulator lets a newly opened node run. A node on an old copy runs only if every peer would reject
-    /// that copy.
+    /// Whether the simulator lets a newly opened node run. A node on an old copy runs only if every running peer has
+    /// seen a later incarnation, and will therefore reject that copy.
     pub(super) fn may_run(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         match self.processes[usize::from(id.0)].disk_version {
             DiskVersion::Current => true,

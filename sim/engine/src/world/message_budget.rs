@@ -8,8 +8,8 @@
 //! - a no-op that a new leader proposes because of `index_exclusivity`
 //! - an entry that is still in flight
 //!
-//! Over 20,000 seeds the busiest run needed 1.1 messages per member and unit of time or work, and half of all runs
-//! needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
+//! Over 20,000 seeds the busiest run needed 1.1 messages per member for each heartbeat or unit of work, and half of all
+//! runs needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
 //! request, even if everything gets done in the end.
 
 use super::World;
@@ -18,7 +18,7 @@ use iosdb_core::{Index, Time};
 
 /// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
 const MESSAGES_PER_REASON: u64 = 4;
-/// Every run gets this many additional units of work, to bring up links and elect a leader.
+/// Every run gets this many additional reasons to send, to bring up links and elect a leader.
 const REASONS_BASE: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
@@ -31,10 +31,10 @@ pub(super) struct Progress {
     operations_ended: u64,
     /// The number of executed indexes, summed over the stable members.
     indexes_executed: u64,
-    /// Acceptances that became durable. A slow disk may finish them long after their indexes were executed.
+    /// Acceptances that became durable. A slow disk may make them durable long after their indexes were executed.
     acceptances: u64,
     highest_applied: Index,
-    /// Proposals that fill the gaps of new views. They might still be unexecuted when all clients are done.
+    /// Proposals with which new leaders fill gaps in the log. They might still be unexecuted when all clients are done.
     gap_proposals: u64,
     /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
     last_index: Index,
@@ -73,7 +73,7 @@ impl World {
         let nodes = self.processes.len() as u64;
         let heartbeats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes its log again, so its applied index may have dropped.
-        let learned = now
+        let catch_up_work = now
             .indexes_executed
             .saturating_sub(before.indexes_executed)
             .max(now.acceptances.saturating_sub(before.acceptances));
@@ -81,7 +81,7 @@ impl World {
             + (now.operations_ended - before.operations_ended);
         let gap_proposals = now.gap_proposals.saturating_sub(before.gap_proposals);
         let in_flight = now.last_index.0.saturating_sub(now.highest_applied.0);
-        let work = learned + 2 * new_work + gap_proposals + in_flight;
+        let work = catch_up_work + 2 * new_work + gap_proposals + in_flight;
         MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * heartbeats + work) + before.clogged_messages
     }
 }

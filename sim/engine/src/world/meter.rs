@@ -65,7 +65,7 @@ impl World {
         breakdown
     }
 
-    /// Runs a check of the ghost, and measures its time if there is a meter.
+    /// Runs a check that the ghost makes, and measures its time if there is a meter.
     #[inline(always)]
     pub(super) fn check<T>(&mut self, check: impl FnOnce(&mut Ghost) -> T) -> T {
         let ghost = self.ghost.as_mut().expect("a run has a ghost from its beginning");

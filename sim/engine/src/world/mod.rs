@@ -29,12 +29,12 @@
 //! | `notes` | counters of the trace events that nodes report |
 //! | [`trace_event`], `trace` | the trace of a run |
 //! | [`plan`], `faults` | triggers, and the effects of faults |
-//! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait |
+//! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait on clogged links |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
 //! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
-//! | `calm` | measured failovers and a long time without faults, at the end of the second phase |
+//! | `calm` | measured failovers and a long time without faults, at the end of the liveness phase |
 //! | `abstraction` | the cluster's state, abstracted from names and numbers |
-//! | `silence`, `liveness`, `message_budget`, `history_check` | the second phase, and the checks at the end |
+//! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
@@ -146,7 +146,7 @@ pub struct World {
     /// The highest index that a stable member had executed when the last client finished. All stable members must
     /// execute up to it.
     catch_up_index: Option<Index>,
-    /// The state of the run when the current part of the liveness phase began.
+    /// The counters of the message budget when the current part of the liveness phase began.
     phase_start: Progress,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
     settles_at: Option<Time>,
@@ -173,7 +173,7 @@ pub struct World {
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
-    /// For the rebuild check: a recovery from the unsealed disks, as they were at the end of the safety phase.
+    /// For `rebuilding.rs`: a recovery from the unsealed disks, as they were at the end of the safety phase.
     unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
     /// The configuration that every node opens with. Only the node id differs.
@@ -197,7 +197,7 @@ pub struct World {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Moment {
     pub time: Time,
-    /// The event's position in the run, from 0.
+    /// The event's position among the recorded events of the run, from 0.
     pub number: usize,
     pub event: ProtocolEvent,
     /// Hash of the cluster's abstract state at the time of the event; only recorded by [`World::steps`].
@@ -229,8 +229,9 @@ impl World {
         on_event: impl Fn(&mut L, Time, &TraceEvent) + 'static,
     ) -> (L, Outcome) {
         let shared = Rc::new(RefCell::new(listener));
-        let events = Rc::clone(&shared);
-        self.listener = Some(Box::new(move |time, event| on_event(&mut events.borrow_mut(), time, event)));
+        let shared_with_callback = Rc::clone(&shared);
+        self.listener =
+            Some(Box::new(move |time, event| on_event(&mut shared_with_callback.borrow_mut(), time, event)));
         let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
         self.listener = None;
         (Rc::into_inner(shared).expect("the listener has no other owner").into_inner(), outcome)
@@ -261,7 +262,7 @@ impl World {
         self.record_run(scenario, Recording::Everything).0
     }
 
-    /// Like [`World::moments`], but only the events that nodes report about themselves, together with the run's
+    /// Like [`World::moments`], but returns only the events that nodes report about themselves. Also returns the run's
     /// outcome.
     pub fn steps(&mut self, scenario: &Scenario) -> (Vec<Moment>, Outcome) {
         self.record_run(scenario, Recording::Steps)
@@ -408,7 +409,7 @@ impl World {
         self.queue.now()
     }
 
-    /// The length of this many election timeouts.
+    /// The duration of `count` election timeouts.
     fn timeouts(&self, count: u64) -> Span {
         self.scenario.cluster.options.election_timeout.times(count)
     }

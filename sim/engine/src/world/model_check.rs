@@ -6,7 +6,7 @@
 //!
 //! Correct code cannot fail these checks, whatever the faults are, because the state of a member is a function of the
 //! log up to the index that the member has applied:
-//! - The reply to a write is the reply of its one execution, or the brief form of that reply.
+//! - The reply to a write is the reply of the write's only execution, or the brief form of that reply.
 //! - A member evaluates a read, or decides whether to admit a write, in the same step in which it answers. So it uses
 //!   one of the states that it had during that step. The oracle `read` checks that this state is recent enough.
 //! - A write takes effect only if some member has admitted it.
@@ -96,8 +96,8 @@ impl World {
         StepStart { applied, write }
     }
 
-    /// Advances the model by the outputs of a step, and checks them against it. A crash may drop the outputs later,
-    /// but the member did compute them, and other members must compute the same.
+    /// Advances the model by the outputs of a step, and checks the outputs against the model. A crash may drop the
+    /// outputs later, but the member did compute them, and other members must compute the same.
     #[inline]
     pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
         if self.subject.is_none()
@@ -108,28 +108,28 @@ impl World {
     }
 
     fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {
-        let applied = (start.applied, self.applied(id));
+        let applied_range = (start.applied, self.applied(id));
         if let Some(key) = start.write {
             let request = &self.model_check.writes[&key].request;
             let admits = |state: &State| self.model_check.model.refusal(state, request).is_none();
-            let is_admitted = self.model_check.states_during(applied).any(admits);
+            let is_admitted = self.model_check.states_during(applied_range).any(admits);
             self.model_check.writes.entry(key).and_modify(|write| write.is_admitted |= is_admitted);
         }
-        if applied.1 > self.model_check.last_index() {
+        if applied_range.1 > self.model_check.last_index() {
             self.execute_batches(id, outputs)?;
         }
         for output in outputs {
             if let Output::Reply { connection, response } = output {
-                self.check_response(id, *connection, response, applied)?;
+                self.check_response(id, *connection, response, applied_range)?;
             }
         }
-        if applied.0 != applied.1 && self.scenario.workload.random_clients > 0 {
-            self.check_state(id, applied.1)?;
+        if applied_range.0 != applied_range.1 && self.scenario.workload.random_clients > 0 {
+            self.check_state(id, applied_range.1)?;
         }
         Ok(())
     }
 
-    /// Executes in the model the batches that no other member has executed before this one.
+    /// Executes in the model the batches that member `id` is the first to execute.
     fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
         let mut requests = Vec::new();
         for output in outputs {
@@ -188,10 +188,10 @@ impl World {
         id: NodeId,
         connection: ConnectionId,
         response: &ClientResponse,
-        applied: (Index, Index),
+        applied_range: (Index, Index),
     ) -> Result<(), String> {
         let check = &self.model_check;
-        // The ghost checks responses to unknown requests, and to writes that never took effect.
+        // Responses to unknown requests, and to writes that never took effect, are skipped here: the ghost checks them.
         match response {
             ClientResponse::Written { session, sequence, revision, payload } => {
                 let Some(Write { request, result: Some(expected), .. }) = check.writes.get(&(*session, *sequence))
@@ -207,8 +207,8 @@ impl World {
                 let Some(request) = check.reads.get(&(id, connection, *tag)) else { return Ok(()) };
                 let agrees =
                     |state: &State| state.revision == *revision && check.model.read(state, request) == *payload;
-                if !check.states_during(applied).any(agrees) {
-                    let state = check.states_during(applied).last().expect("a member has a state");
+                if !check.states_during(applied_range).any(agrees) {
+                    let state = check.states_during(applied_range).last().expect("a member has a state");
                     let expected = check.model.read(state, request);
                     return Err(describe_mismatch(request, (*revision, payload), (state.revision, &expected)));
                 }
@@ -224,7 +224,7 @@ impl World {
                 };
                 let Some(request) = request else { return Ok(()) };
                 let agrees = |state: &State| check.model.refusal(state, request).as_ref() == Some(refusal);
-                if !check.states_during(applied).any(agrees) {
+                if !check.states_during(applied_range).any(agrees) {
                     let request = List::<Operation<'_>>::new(request);
                     return Err(format!("refuses {request:?}, although the model does not: {refusal}"));
                 }
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_in_messages_are_strings() {
+    fn byte_lists_in_violation_texts_are_shown_as_strings() {
         assert_eq!(with_readable_bytes("a [Put([107, 0]), []]"), r#"a [Put("k\x00"), []]"#);
     }
 

@@ -6,11 +6,11 @@
 //! except those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died
 //! since, and it reaches whichever incarnation of the receiver is running.
 //!
-//! A client's connection is a stream, which neither duplicates nor reorders. A message that would arrive late delays
+//! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.
 //!
-//! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. A message sent on a
-//! blocked link is lost. A message on a clogged link waits at the receiving end: the code that takes it
+//! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. Under any block but a
+//! clog, a message that is sent is lost. A message on a clogged link waits at the receiving end: the code that takes it
 //! off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it waits.
 
 use crate::{
@@ -66,7 +66,7 @@ struct Block {
     clogs: bool,
     /// False between two occurrences of a recurring block.
     is_active: bool,
-    /// Indices of the links it blocks.
+    /// The positions of its links in `Network::links`.
     links: Vec<u16>,
 }
 
@@ -75,7 +75,9 @@ struct Link {
     /// The time of the latest in-order arrival.
     last_arrival: Time,
     in_flight: u16,
+    /// The number of active blocks that lose this link's messages.
     blocks: u16,
+    /// The number of active blocks that delay this link's messages.
     clogs: u16,
     /// Additional delay because other links have priority.
     priority_delay: Span,
@@ -113,6 +115,7 @@ pub struct Network {
     rankings: u64,
     blocks: Vec<Block>,
     rules: Vec<OverrideRule>,
+    /// How many equal messages have been sent, by the hash of the message.
     attempts: Vec<u16>,
 }
 
@@ -169,7 +172,7 @@ impl Network {
         }
     }
 
-    /// The number of an endpoint.
+    /// The number by which the network knows an endpoint.
     pub fn endpoint_number(&self, end: Endpoint) -> u8 {
         match end {
             Endpoint::Node(node) => node.0,
@@ -197,8 +200,8 @@ impl Network {
             counters.count(Counter::MessagesOverflowed);
             return Arrivals::FULL;
         }
-        let key = self.decision_key(position, key);
-        let arrivals = self.arrivals(now, (from, to), key, effect, counters);
+        let decision_key = self.decision_key(position, key);
+        let arrivals = self.arrivals(now, (from, to), decision_key, effect, counters);
         self.links[position].in_flight += arrivals.iter().count() as u16;
         arrivals
     }
@@ -216,10 +219,10 @@ impl Network {
     }
 
     /// The delay of a link notification (a reset, a new connection) between two endpoints. Notifications are neither
-    /// lost nor ordered.
-    pub fn notification_delay(&self, from: u8, to: u8, number: u64) -> Span {
+    /// lost nor ordered. `rng_key` selects the random delay.
+    pub fn notification_delay(&self, from: u8, to: u8, rng_key: u64) -> Span {
         let settings = self.settings(from, to);
-        self.choose.span(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, number])
+        self.choose.span(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, rng_key])
     }
 
     /// Whether messages from `from` to `to` are currently lost.
@@ -245,8 +248,8 @@ impl Network {
                     Order::SlowLink { from: sender, to: receiver, by } if (sender.0, receiver.0) == (from, to) => by,
                     Order::SlowLink { .. } => Span::ZERO,
                     Order::Priorities { by, step } => {
-                        let to = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
-                        let rng_key = [u64::from(from), to, self.rankings];
+                        let receiver_key = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
+                        let rng_key = [u64::from(from), receiver_key, self.rankings];
                         step.times(self.choose.between(0, RANKS - 1, Stream::Priority, &rng_key))
                     }
                 };
@@ -325,9 +328,10 @@ impl Network {
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.endpoint_count {
             for to in 0..self.endpoint_count {
-                let client = from >= self.nodes || to >= self.nodes;
+                let is_client_link = from >= self.nodes || to >= self.nodes;
                 let position = self.position(from, to);
-                self.links[position].is_healed = client || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
+                self.links[position].is_healed =
+                    is_client_link || nodes.contains(NodeId(from)) && nodes.contains(NodeId(to));
             }
         }
         for node in nodes.iter() {
@@ -388,7 +392,7 @@ impl Network {
         let slowdown = if link.is_healed { Span::ZERO } else { self.extra_delay(from) + self.extra_delay(to) };
         let settings = self.settings(from, to).clone();
         let is_healed = link.is_healed;
-        let chance = |chance: u32, stream| !is_healed && choose.chance(chance, stream, &[key]);
+        let chance = |ppm: u32, stream| !is_healed && choose.chance(ppm, stream, &[key]);
         let mut arrivals = Arrivals::default();
         let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(settings.drop, Stream::Drop);
         if lost {

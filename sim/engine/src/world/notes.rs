@@ -6,7 +6,7 @@ use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
 
 impl World {
     /// Checks that a leader proposes a recovered entry only within its own window. Beyond the window, the leader might
-    /// not know where its epoch ends. The ghost's window check cannot detect this violation, because the index was in
+    /// not know where its epoch ends. The ghost's window check cannot detect such a proposal, because the index was in
     /// the window of an earlier leader.
     pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };

@@ -56,8 +56,8 @@ pub(super) struct Overload {
     /// Whether the oracles apply to this scenario.
     applies: bool,
     next_sample: Time,
-    /// Whether a load has begun, and whether a member has stopped since.
     has_load_begun: bool,
+    /// Whether a member has stopped, or a leader has stepped down because its disk was throttled.
     has_crashed: bool,
     /// The most recent view whose leader opened its window, and when it did so.
     leader_view: Option<(View, Time)>,
@@ -74,7 +74,7 @@ pub(super) struct Overload {
     goodput_bytes: u64,
     measurement: Option<Measurement>,
     backlog: Backlog,
-    /// The start time of the pending probe, if there is one.
+    /// The start time of the pending probe, if there is one. A probe is a write that tests whether service has resumed.
     probe_started_at: Option<Time>,
     /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
@@ -100,8 +100,8 @@ struct Measurement {
     capacity: u64,
     /// Bytes of snapshots that each disk has moved since `from`.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The minimum size of the leader's queue during the second half of the measurement. The minimum ignores short
-    /// bursts.
+    /// The minimum size of the leader's queue during the second half of the measurement. Taking the minimum keeps short
+    /// bursts from counting.
     min_queued_bytes: u64,
 }
 
@@ -152,13 +152,13 @@ impl Overload {
             if let Command::Request { session, sequence, payload, .. } = command
                 && self.requests.insert((session, sequence))
             {
-                // A small request takes several times its size in a batch or in a snapshot.
+                // A small request occupies several times the size of its payload in a batch or in a snapshot.
                 self.distinct_bytes += (payload.len() as u64).max(256);
             }
         }
     }
 
-    /// Records a proposal. Returns one of its large requests if the same leader already put it into another batch.
+    /// Records a proposal. Returns a large request in it that the same leader already put into another batch, if any.
     fn observe_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
         let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
         self.observe_requests(batch);
@@ -324,7 +324,7 @@ impl World {
         }
     }
 
-    /// Counts a request of size `bytes`, and checks that clients do not send too much in total. The limit allows a
+    /// Adds a client's request of size `bytes` to the total if it is large, and checks that total. The limit allows a
     /// client to try each member, and to try each again after a refusal.
     pub(super) fn check_request(&mut self, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE_BYTES {
@@ -343,8 +343,8 @@ impl World {
 
     // ---- Memory.
 
-    /// Counts a frame that does not fit into the send buffer of a link. Between members, this violates the `memory`
-    /// oracle.
+    /// Counts a frame that does not fit into the send buffer of a link. On a link between members, such an
+    /// overflow violates the `memory` oracle.
     pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), queued_bytes: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
         if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
@@ -379,10 +379,10 @@ impl World {
     /// The rate in bytes per second at which the fastest phase 2 quorum accepts a leader's writes; zero if nothing
     /// limits it.
     fn bottleneck(&self, leader: NodeId) -> u64 {
-        let processor = self.scenario.processor.throughput;
+        let processor_rate = self.scenario.processor.throughput;
         let rate_of = |id: NodeId| {
-            let link = if id == leader { 0 } else { self.bandwidth((leader.0, id.0)) };
-            lowest_rate([link, self.throughput(id), self.throughput(leader), processor, u64::MAX])
+            let link_rate = if id == leader { 0 } else { self.bandwidth((leader.0, id.0)) };
+            lowest_rate([link_rate, self.throughput(id), self.throughput(leader), processor_rate, u64::MAX])
         };
         let Some(node) = &self.processes[usize::from(leader.0)].node else { return 0 };
         let members = || node.configuration().members().iter().copied();
@@ -394,24 +394,25 @@ impl World {
     }
 
     fn check_goodput(&mut self, interval: Span) {
-        let (now, (end, offered, value), goodput_bytes) = (self.now(), self.overload.load, self.overload.goodput_bytes);
+        let (now, (end, load_rate, value_bytes), goodput_bytes) =
+            (self.now(), self.overload.load, self.overload.goodput_bytes);
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
         let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(leader)));
-        let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=offered).contains(rate)) else {
+        let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=load_rate).contains(rate)) else {
             return self.overload.measurement = None;
         };
-        let (ramp, measured, disk) =
+        let (ramp, measured, disk_rate) =
             (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
-        let new = |from| Measurement {
+        let starting_at = |from| Measurement {
             from,
             goodput_bytes,
             capacity: 0,
             snapshots: BTreeMap::new(),
             min_queued_bytes: u64::MAX,
         };
-        let measurement = self.overload.measurement.get_or_insert_with(|| new(now + ramp));
+        let measurement = self.overload.measurement.get_or_insert_with(|| starting_at(now + ramp));
         if now <= measurement.from {
-            return *measurement = new(measurement.from);
+            return *measurement = starting_at(measurement.from);
         }
         let node = self.processes[usize::from(leader.0)].node.as_ref();
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
@@ -424,16 +425,17 @@ impl World {
             return;
         }
         // Snapshots use part of a disk's throughput.
-        let snapshots = measurement.snapshots.values().max().copied().unwrap_or(0);
-        let disk_capacity = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
+        let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
+        let disk_capacity =
+            if disk_rate == 0 { u64::MAX } else { bytes_in(measured, disk_rate).saturating_sub(snapshot_bytes) };
         let (capacity, executed_bytes, min_queued_bytes) = (
             measurement.capacity.min(disk_capacity),
             goodput_bytes - measurement.goodput_bytes,
             measurement.min_queued_bytes,
         );
-        *measurement = new(now);
+        *measurement = starting_at(now);
         self.outcome.checks.count(Oracle::Goodput);
-        if 2 * (executed_bytes + value) < capacity {
+        if 2 * (executed_bytes + value_bytes) < capacity {
             let text =
                 format!("goodput was {executed_bytes} bytes in {measured} of overload; the capacity was {capacity}");
             return self.report_violation(Oracle::Goodput, text);

@@ -1,8 +1,8 @@
 //! Triggers of the fault plan: keeps the lines that wait for an event and finds the lines that a given event triggers.
 //!
-//! A line acts at most once. Lines that wait for a point in time are items of the event queue instead. This module
-//! keeps the lines that wait for a protocol event or for the end of a client's operation. Most events trigger nothing,
-//! so the first check is a single bit test.
+//! A line acts at most once. This module keeps the lines that wait for a protocol event or for the end of a client's
+//! operation. Lines that wait for a point in time are items of the event queue instead. Most events trigger nothing, so
+//! the first check is a single bit test.
 
 use crate::scenario::{Condition, EventKind, Line, NodeSelector, Trigger};
 use iosdb_core::{Index, NodeId, View};
@@ -22,6 +22,7 @@ pub struct ProtocolEvent {
 /// A line that waits for a protocol event.
 #[derive(Debug)]
 struct WaitingLine {
+    /// The line's position in the plan.
     line: usize,
     trigger: Trigger,
     match_count: u32,
@@ -31,7 +32,7 @@ struct WaitingLine {
 #[derive(Debug, Default)]
 pub struct Plan {
     waiting: Vec<WaitingLine>,
-    /// Lines that wait for the end of an operation: client, operation number, line.
+    /// Lines that wait for the end of an operation: client, operation number, position in the plan.
     after_operations: Vec<(u8, u32, usize)>,
     /// Two bit sets of the event kinds that lines wait for. The first is for lines that act after the event, the second
     /// for lines that act before it.
@@ -49,7 +50,7 @@ pub enum Recording {
 }
 
 impl Recording {
-    /// The matching event kinds as a bit set.
+    /// The recorded event kinds as a bit set.
     fn bits(self) -> u128 {
         match self {
             Recording::Everything => u128::MAX,
@@ -59,7 +60,7 @@ impl Recording {
 }
 
 impl Plan {
-    /// Loads a scenario's lines. Events that match `recording` are treated as if a line waited for them.
+    /// Loads a scenario's lines. Events that `recording` selects are treated as if a line waited for them.
     pub fn reset(&mut self, lines: &[Line], recording: Option<Recording>) {
         self.recorded_kinds = recording.map_or(0, Recording::bits);
         self.waiting.clear();
@@ -83,9 +84,9 @@ impl Plan {
 
     /// Whether this kind of event is recorded or a line waits for it. `before` selects the lines that act before the
     /// event, rather than after it.
-    pub fn wants(&self, event: EventKind, before: bool) -> bool {
+    pub fn wants(&self, kind: EventKind, before: bool) -> bool {
         let wanted_kinds = self.wanted_kinds[usize::from(before)];
-        wanted_kinds != 0 && wanted_kinds & bit(event) != 0
+        wanted_kinds != 0 && wanted_kinds & bit(kind) != 0
     }
 
     /// The lines that this event triggers, in plan order. `before` selects the lines that act before the event takes
@@ -145,8 +146,8 @@ fn matches(trigger: &Trigger, event: &ProtocolEvent, is_leader: bool) -> bool {
 }
 
 /// The bit of one event kind.
-fn bit(event: EventKind) -> u128 {
-    1 << event.position()
+fn bit(kind: EventKind) -> u128 {
+    1 << kind.position()
 }
 
 #[cfg(test)]
@@ -155,7 +156,7 @@ mod tests {
     use crate::scenario::{MessageKind, faults::Heal};
     use iosdb_core::Span;
 
-    fn trigger(who: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
+    fn line_on(who: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
         let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Span::ZERO };
         Line { condition: Condition::Event(trigger), action: Heal {}.into() }
     }
@@ -170,7 +171,7 @@ mod tests {
         let mut plan = Plan::default();
         let event = EventKind::Sends(MessageKind::Accept);
         plan.reset(
-            &[trigger(NodeSelector::Any, event, 2, false), trigger(NodeSelector::Node(NodeId(1)), event, 1, true)],
+            &[line_on(NodeSelector::Any, event, 2, false), line_on(NodeSelector::Node(NodeId(1)), event, 1, true)],
             None,
         );
         assert!(plan.wants(event, false) && plan.wants(event, true));
@@ -190,7 +191,7 @@ mod tests {
     fn a_recording_of_everything_includes_events_that_no_trigger_waits_for() {
         let mut plan = Plan::default();
         let event = EventKind::Sends(MessageKind::Accept);
-        plan.reset(&[trigger(NodeSelector::Any, event, 1, false)], Some(Recording::Everything));
+        plan.reset(&[line_on(NodeSelector::Any, event, 1, false)], Some(Recording::Everything));
         assert_eq!(plan.trigger(&accept(0), false, false).len(), 1);
         assert!(plan.wants(event, true) && plan.wants(EventKind::Outputs, true), "although no trigger waits any more");
         plan.clear();
@@ -200,7 +201,7 @@ mod tests {
     #[test]
     fn each_trigger_field_filters_events() {
         let check = |change: fn(&mut Trigger), fires: bool| {
-            let mut line = trigger(NodeSelector::Leader, EventKind::Sends(MessageKind::Accept), 1, false);
+            let mut line = line_on(NodeSelector::Leader, EventKind::Sends(MessageKind::Accept), 1, false);
             let Condition::Event(trigger) = &mut line.condition else { unreachable!() };
             change(trigger);
             let mut plan = Plan::default();

@@ -11,7 +11,7 @@ use crate::subject::AnyService;
 use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
 
 /// At most this many items wait for a paused node; further items are lost. The limit models the capacity of the buffers
-/// of its peers and clients.
+/// of the node's peers and clients.
 pub const DEFERRED_MAX: usize = 16 * 1024;
 
 /// One member of the cluster.
@@ -25,7 +25,7 @@ pub struct Process {
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
-    /// The highest level that the member's binary supports.
+    /// The highest level that the member's binary supports (see `core/src/level.rs`).
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
@@ -46,9 +46,10 @@ pub struct Process {
     /// The effects of faults that end when the member heals.
     pub impairment: Impairment,
     /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
-    /// the time until the restart.
+    /// the time until the restart, or `None` for no restart.
     pub restart_after_disk_error: Option<Option<Span>>,
-    /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
+    /// Set if an orderly shutdown was requested. The inner value is the time until the restart, or `None` for no
+    /// restart.
     pub restart_after_stop: Option<Option<Span>>,
     /// Whether the machine has no power, in which case peers are not told of the crash. False if only the process died.
     pub is_powered_off: bool,
@@ -68,7 +69,7 @@ pub struct Process {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Impairment {
     /// Set if the next disk operation will fail. If the failure stops the node, the inner value is the time until the
-    /// restart.
+    /// restart, or `None` for no restart.
     pub pending_disk_error: Option<Option<Span>>,
     /// Additional latency of every disk operation.
     pub slow_disk: Span,

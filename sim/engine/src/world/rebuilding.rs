@@ -1,11 +1,11 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
-//! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing their logs
-//! must give the same results as on the members. If the set contains a phase 1 quorum, the rebuilt state must contain
-//! everything that was ever chosen, including every acknowledged write.
+//! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing the logs
+//! on these disks must give the same results as the members got. If the set contains a phase 1 quorum, the rebuilt
+//! state must contain everything that was ever chosen, including every acknowledged write.
 //!
 //! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
-//! produce a complete state from such disks, because that state would lack later writes.
+//! report a state from such disks as complete, because the state lacks whatever the members write afterwards.
 
 use super::{World, disk::Persistence};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
@@ -126,9 +126,9 @@ impl World {
 
     /// A state that recovery reports as complete must contain everything that was chosen.
     fn check_recovered_state(&mut self, recovery: Recovery<AnyService>) {
-        let (is_whole, chosen) = (recovery.is_complete(), self.ghost().chosen_prefix());
+        let (is_complete, chosen) = (recovery.is_complete(), self.ghost().chosen_prefix());
         if let Ok((state, _)) = recovery.finish()
-            && is_whole
+            && is_complete
             && state.applied() < chosen
         {
             let text = format!("the rebuilt state ends at {}, but {chosen} was chosen", state.applied());

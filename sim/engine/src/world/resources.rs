@@ -44,6 +44,7 @@ pub(super) struct Resources {
     links: Vec<Time>,
     /// For each member: when its disk will have transferred all bytes submitted so far.
     disks: Vec<Time>,
+    /// For each member: the messages that wait for its processor.
     processors: Vec<Inbox>,
     /// The bulk lane of each ordered pair of members.
     pub lanes: Vec<Lane>,
@@ -52,12 +53,14 @@ pub(super) struct Resources {
 /// The messages that wait for a processor, ordered by self-clocked fair queueing (Golestani 1994).
 #[derive(Debug, Default)]
 struct Inbox {
-    /// Ordered by virtual finish time (the sender's total processor time), then by arrival.
+    /// Each message with its processing time, ordered by virtual finish time and then by arrival. The virtual finish
+    /// time accumulates the processor time of the message's sender.
     waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
+    /// The number of messages that have arrived so far.
     arrivals: u64,
     /// For each sender: the virtual finish time of its latest message.
     finish_times: BTreeMap<u8, Span>,
-    /// The message in progress, and its virtual finish time.
+    /// The virtual finish time of the message in progress, and that message.
     current: Option<(Span, Scheduled)>,
 }
 
@@ -87,7 +90,7 @@ impl World {
     pub(super) fn bandwidth(&self, (from, to): (u8, u8)) -> u64 {
         let throttle = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
         match (throttle(from), throttle(to)) {
-            (Some(from), Some(to)) => lowest_rate([self.scenario.network.bandwidth, from, to]),
+            (Some(from_rate), Some(to_rate)) => lowest_rate([self.scenario.network.bandwidth, from_rate, to_rate]),
             _ => self.scenario.client_network.bandwidth,
         }
     }
@@ -121,7 +124,7 @@ impl World {
         *drained_at
     }
 
-    /// Like [`World::buffer_frame`], but also for runs without limits. The size is computed only if it matters.
+    /// Like [`World::buffer_frame`], but in a run without limits the frame leaves at once, and `bytes` is not called.
     #[inline]
     pub(super) fn departure_time(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
         if self.resources.has_limits { self.buffer_frame(link, bytes()) } else { Some(self.now()) }
@@ -147,7 +150,7 @@ impl World {
         self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
-    /// Queues a message for a member's processor. The member receives it once its processing time has elapsed.
+    /// Queues a message for a member's processor. The member receives the message once it has been processed.
     #[inline]
     pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.has_limited_speed() || !self.processes[usize::from(to.0)].is_running() {
@@ -160,7 +163,7 @@ impl World {
         };
         let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
         let inbox = &mut self.resources.processors[usize::from(to.0)];
-        let virtual_now = inbox.current.as_ref().map_or(Span::ZERO, |(key, _)| *key);
+        let virtual_now = inbox.current.as_ref().map_or(Span::ZERO, |(finish, _)| *finish);
         let virtual_finish = inbox.finish_times.entry(from).or_insert(virtual_now);
         *virtual_finish = virtual_now.max(*virtual_finish) + cost;
         inbox.arrivals += 1;
@@ -172,8 +175,8 @@ impl World {
 
     fn process_next(&mut self, id: NodeId) {
         let inbox = &mut self.resources.processors[usize::from(id.0)];
-        let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.finish_times.clear() };
-        inbox.current = Some((key, item));
+        let Some(((finish, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.finish_times.clear() };
+        inbox.current = Some((finish, item));
         self.schedule_after(
             Some(cost),
             Scheduled::Processed { node: (id, self.processes[usize::from(id.0)].incarnation) },

@@ -67,8 +67,8 @@ pub enum Scheduled {
         connection: ConnectionId,
         message_id: MessageId,
     },
-    /// A member learns whether the client accepts more responses (backpressure). The item does not carry the answer,
-    /// which is read from the client's state when the item is processed.
+    /// A member learns whether the client accepts more responses. The item does not carry that information, which is
+    /// read from the client's state when the item is processed.
     Backpressure {
         connection: ConnectionId,
     },
@@ -139,7 +139,7 @@ pub enum Scheduled {
         client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
-    /// A bank client, or a client with random requests, sends its next request.
+    /// A bank client, or a client with random requests, sends its next request; see `store_clients.rs`.
     StoreRequest {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
@@ -162,8 +162,8 @@ pub enum Scheduled {
         /// The node whose event triggered the line.
         it: Option<NodeId>,
     },
-    /// A node's downtime ends: the node starts if `incarnation` is still its latest one. Incarnation zero
-    /// stands for the first start.
+    /// A node's downtime ends: the node starts if `incarnation` is still its latest one. Before the node's first
+    /// start, `incarnation` is zero.
     Start {
         node: NodeId,
         incarnation: IncarnationNumber,
@@ -177,7 +177,7 @@ pub enum Scheduled {
 
 impl Scheduled {
     /// A hash that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
-    /// behaviour, and the digest includes state hashes whenever batches are applied.
+    /// behaviour, and the digest already includes state hashes whenever batches are applied.
     pub fn fingerprint(&self) -> u64 {
         let (kind, a, b) = match self {
             Scheduled::Deliver { from, to, message, .. } => {

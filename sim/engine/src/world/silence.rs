@@ -1,17 +1,17 @@
 //! The first part of the liveness phase: clients are silent, and the healed stable members repair themselves.
 //!
-//! New writes hide bugs. For example, the next write masks each of these: a lost batch is never resent; a member
+//! New writes hide bugs. For example, the next write masks each of these bugs: a lost batch is never resent; a member
 //! fetches entries only when it learns of a new batch; a session expires only under traffic. A real cluster may have no
 //! traffic for hours, and may lose another member during that time. So nothing is written until
 //! - a leader has opened its window,
 //! - all stable members have the same commit index and have executed everything up to it,
 //! - all of them have entered the last epoch, and those that were removed have stopped,
 //! - no stable member has an incomplete log or an unreadable record, and
-//! - every session and lease has expired, unless that takes longer than a fraction of the phase (see `EXPIRY_DIVISOR`).
+//! - every session and lease has expired, unless its time to live exceeds the phase's length / `EXPIRY_DIVISOR`.
 //!
-//! Then one stable member crashes. If the others contain a quorum of each phase, it never comes back; otherwise it
-//! restarts. All later client requests must succeed without that member, so the repair must not leave it with the only
-//! copy of any data.
+//! Then one stable member crashes. If the others contain a phase 1 and a phase 2 quorum, it never comes back; otherwise
+//! it restarts. All later client requests must succeed without that member, so the repair must not leave the only copy
+//! of any data on it.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -37,8 +37,8 @@ impl World {
         self.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 
-    /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing it late
-    /// does no harm.
+    /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing the
+    /// repair late does no harm.
     pub(super) fn is_repaired(&mut self) -> bool {
         let now = self.now();
         if self.settles_at.is_some_and(|settles_at| now < settles_at) {
@@ -54,15 +54,15 @@ impl World {
         if !self.processes.iter().filter_map(|process| process.node.as_ref()).any(|node| leads(&node.status())) {
             return Some("no member leads".to_string());
         }
-        let core = self.budget.stable_members();
-        let is_leader_in_core = !self.leader_may_be_cut_off();
+        let stable = self.budget.stable_members();
+        let is_leader_stable = !self.leader_may_be_cut_off();
         let last_epoch = self.last_epoch();
         let longest_lease = LEASE_MAX.max(self.scenario.workload.lease);
         let mut first_commit_index: Option<Index> = None;
-        for id in core.iter() {
+        for id in stable.iter() {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
-            let common = *first_commit_index.get_or_insert(commit_index);
+            let reference_index = *first_commit_index.get_or_insert(commit_index);
             // A member that is cut off from the leader need not repair its log: a repair may need new entries, and a
             // leader proposes them only for a reachable voter.
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
@@ -74,15 +74,15 @@ impl World {
                 format!("has {unknown} unreadable records")
             } else if applied < commit_index {
                 format!("has executed up to {applied} of {commit_index}")
-            } else if is_leader_in_core && node.epoch() != last_epoch {
+            } else if is_leader_stable && node.epoch() != last_epoch {
                 format!("is in epoch {} of {last_epoch}", node.epoch())
-            } else if is_leader_in_core && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
+            } else if is_leader_stable && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
                 "was removed, and still runs".to_string()
-            } else if is_leader_in_core && commit_index != common {
-                format!("has commit index {commit_index}, another member {common}")
-            } else if is_leader_in_core && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
+            } else if is_leader_stable && commit_index != reference_index {
+                format!("has commit index {commit_index}, another member {reference_index}")
+            } else if is_leader_stable && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
-            } else if is_leader_in_core && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
+            } else if is_leader_stable && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
                 "still has leases".to_string()
             } else {
                 continue;
@@ -98,26 +98,27 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// Crashes one more stable member. Half of the time it is the leader, provided that the leader is a stable member.
-    /// Otherwise it is picked at random.
+    /// Crashes one more stable member. If the leader is a stable member, it is picked half of the time. In all other
+    /// cases the member is picked at random.
     pub(super) fn crash_once_more(&mut self) {
-        let core = self.budget.stable_members();
+        let stable = self.budget.stable_members();
         let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
-        let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
-        let random_member = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
+        let leader = self.resolve(Target::Leader, None).filter(|leader| stable.contains(*leader) && draw(1, 0) == 0);
+        let random_member = stable.iter().nth(draw(stable.len() as u64 - 1, 1) as usize).expect("a core has members");
         let node = leader.unwrap_or(random_member);
         let power = draw(1, 2) == 0 && self.clients_notice_power_loss();
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member. A client that knows none would have
         // nobody to ask for other addresses.
         let knows_another =
-            |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
+            |client: &SimClient| client.members.iter().any(|other| *other != node && stable.contains(*other));
         let stays_down = self.clients.iter().all(knows_another) && self.budget.remove_stable_member(node);
         self.calm.down_member = stays_down.then_some(node);
         self.crash_stable_member(node, power, restart_after.filter(|_| !stays_down));
     }
 
-    /// A client notices a power loss only when an attempt times out, so that timeout must be short enough.
+    /// Whether clients notice a power loss well before the end of the phase. They notice it only when an attempt times
+    /// out, so the timeout of an attempt must be short enough.
     pub(super) fn clients_notice_power_loss(&self) -> bool {
         self.must_expire(self.scenario.cluster.client_retry)
     }

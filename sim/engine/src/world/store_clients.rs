@@ -95,15 +95,16 @@ impl World {
         let (latest, choose) = (self.change_log.latest(), self.choose);
         let StoreClient { requests_begun: number, lease } = &mut self.clients[usize::from(client_id)].store_client;
         let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
-        let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
-        let by = draw(1, 100, 2) as i64;
-        let withdraw = Operation::Increment { key: &from, by: -by };
+        let [from, to] =
+            [0, draw(1, 3, 0)].map(|shift| format!("account/{}", (draw(0, 3, 1) + shift) % 4).into_bytes());
+        let amount = draw(1, 100, 2) as i64;
+        let withdraw = Operation::Increment { key: &from, by: -amount };
         match (lease.take(), if latest < Revision(2) { 0 } else { draw(0, 9, 3) }) {
             (Some(lease), _) => {
                 let keys = ["a", "b"].map(|half| format!("pair/{lease}/{half}").into_bytes());
                 encode_list(&[&keys[0], &keys[1]].map(|key| Operation::put_with_lease(key, b"", lease)))
             }
-            (_, 0..4) => encode_list(&[withdraw, Operation::Increment { key: &to, by }]),
+            (_, 0..4) => encode_list(&[withdraw, Operation::Increment { key: &to, by: amount }]),
             // This lease does not exist, so the second operation fails.
             (_, 4..6) => encode_list(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
             (_, 6) => {
@@ -121,7 +122,7 @@ impl World {
         }
     }
 
-    /// Tells a client that the first part of a response has arrived, as a driver does if it reads the response in
+    /// Tells a client that the first part of a response has arrived, like a driver that reads the response in
     /// parts. Only clients with random requests get this input, and only for some responses.
     pub(super) fn announce_response(&mut self, client_id: u8, connection: ConnectionId) {
         if self.sends_random_requests(client_id)

@@ -26,7 +26,7 @@ impl World {
         self.send_operation(client_id, (execution_mode, request.0.clone()), verbs, origin, &request);
     }
 
-    /// Compares all answers with the model of the service, if it has one.
+    /// Compares all answers with the model of the service, if the service has a model.
     pub(super) fn check_subject(&mut self, subject: &ServiceUnderTest) {
         let executed = self.execution_order();
         let operations = self.history.operations().iter().zip(&self.records);

@@ -25,7 +25,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
     // There is a second election if the member that crashes at the end was the leader.
     assert!((1..=2).contains(&get(Counter::ViewChanges)));
     assert_eq!((get(Counter::StepDowns), get(Counter::OutcomeUnknown)), (0, 0));
-    // The generated operations, and two per client in the liveness phase.
+    // The 40 generated operations, plus two per client in the liveness phase.
     assert_eq!((outcome.operations, get(Counter::Answered)), (44, 44));
 }
 
@@ -98,6 +98,7 @@ fn run_plan(lines: &str) -> Outcome {
     run(&text.parse().unwrap_or_else(|error| panic!("{error}\n{text}")))
 }
 
+/// Runs the plan lines, and asserts that no oracle is violated, all lines fire, and the counters have these values.
 fn check(lines: &str, counters: &[(Counter, u64)]) -> Outcome {
     let outcome = run_plan(lines);
     assert_eq!(outcome.violation, None, "{lines}");
@@ -148,7 +149,7 @@ fn reconfigure_retries_until_the_target_epoch() {
 }
 
 #[test]
-fn a_clogged_link_delivers_in_order_and_at_once() {
+fn a_clogged_link_delivers_in_order_as_soon_as_the_clog_ends() {
     // The links of n0 are clogged from 1200 to 1300 ms. They carry traffic whichever member leads, because the leader
     // sends to both other members.
     let text = "ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n\
@@ -181,7 +182,7 @@ fn a_clogged_link_delivers_in_order_and_at_once() {
 }
 
 #[test]
-fn a_clog_affects_only_held_messages_and_ends_with_heal_or_the_safety_phase() {
+fn a_clog_holds_messages_until_a_heal_or_the_end_of_the_safety_phase() {
     let baseline = check("at 1200ms heal", &[(Counter::MessagesStuck, 0)]);
     let healed = check("at 1200ms clog n0>n1 n1>n0\nat 1300ms heal", &[(Counter::LinksClogged, 1)]);
     let unhealed = check("at 1200ms clog n0>n1 n1>n0", &[(Counter::LinksClogged, 1)]);
@@ -200,9 +201,9 @@ fn link_overflow_drops_messages() {
 #[test]
 fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
     let pre_votes = |lines: &str| check(&format!("liveness off\n{lines}"), &[]).counters.get(Counter::PreVotes);
-    let calm = pre_votes("at 1200ms heal");
+    let baseline = pre_votes("at 1200ms heal");
     // A forward jump starts a pre-vote at once, and the timer then restarts from the new clock time.
-    assert!(pre_votes("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > calm);
+    assert!(pre_votes("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > baseline);
     // All links between members are cut. A backward jump freezes each clock, so fewer pre-votes start during the cut.
     let cut = "at 1200ms cut n0>n1 n1>n0 n0>n2 n2>n0 n1>n2 n2>n1 for=600ms";
     let freeze_clocks: String = (0..3).map(|node| format!("\nat 1200ms jump n{node} -700ms")).collect();
@@ -210,7 +211,7 @@ fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
 }
 
 #[test]
-fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
+fn a_clock_jump_in_a_one_member_cluster_moves_log_time_and_ends_sessions() {
     let expired_sessions = |line: &str, liveness: &str| {
         let text = format!(
             "ios-scenario 1\ncluster nodes=1 session_ttl=1s\nseed 3\nworkload ops=30 think=0s..200ms\n{line}\nrun 2s\n\
@@ -267,8 +268,8 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
-    // After only one restart, the simulator refuses to restore the copy, because the peers could not detect it. They
-    // have seen the incarnation that would start from the copy, but no later one.
+    // After only one restart, the simulator refuses to restore the copy, because the peers could not tell that it is
+    // old. A start from the copy would reuse an incarnation number that they have seen, but they know no higher one.
     let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
@@ -344,7 +345,7 @@ fn lose_member_state(world: &mut World) {
 
 #[test]
 fn detects_stable_members_that_need_traffic_to_repair() {
-    let silent = |change: fn(&mut World)| {
+    let after_silence = |change: fn(&mut World)| {
         let mut world = World::default();
         assert_eq!(world.run(&calm()).violation, None);
         world.phase = Phase::Silence(world.now());
@@ -353,11 +354,11 @@ fn detects_stable_members_that_need_traffic_to_repair() {
         world.next_phase();
         (repaired, violated_oracle(&world))
     };
-    assert!(silent(|_| {}).0);
-    assert_eq!(silent(lose_member_state), (false, Some(Oracle::Liveness)));
+    assert!(after_silence(|_| {}).0);
+    assert_eq!(after_silence(lose_member_state), (false, Some(Oracle::Liveness)));
     // The sessions live for a minute. If the silent phase is long, they must have expired by its end.
     let (repaired, oracle) =
-        silent(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
+        after_silence(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
     assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));
 }
 
@@ -555,17 +556,16 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 #[test]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let seeds = (0..).map(|seed| generate(Profile::Swarm, seed));
-    let mut seeds = seeds.filter(|scenario| scenario.liveness != Liveness::Off);
+    let scenarios = (0..).map(|seed| generate(Profile::Swarm, seed));
+    let mut scenarios = scenarios.filter(|scenario| scenario.liveness != Liveness::Off);
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
-            let mut scenario = seeds
+            let mut scenario = scenarios
                 .find(|scenario| (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0))
                 .expect("the seed iterator is infinite");
-            let (replication, recovery) = (u32::from(q2), u32::from(q1));
-            scenario.cluster.quorum =
-                QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2: replication, phase1: recovery };
+            let (phase2, phase1) = (u32::from(q2), u32::from(q1));
+            scenario.cluster.quorum = QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2, phase1 };
             let Liveness::Core { within, .. } = scenario.liveness else { panic!("liveness is on") };
             scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
             let outcome = world.run(&scenario);
@@ -579,9 +579,9 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
 /// bound, no read is stale. If they exceed it, a read is stale and the checker finds it.
 #[test]
 fn lease_is_safe_only_within_its_clock_error_bound() {
-    let mut first_leader = String::new();
+    let mut first_leader_faults = String::new();
     for (node, others) in [("n0", "n1 n2"), ("n1", "n0 n2"), ("n2", "n0 n1")] {
-        first_leader += &format!(
+        first_leader_faults += &format!(
             "when {node} leads view=1.{node} skew {node} -100000\n\
              when {node} leads view=1.{node} in=500ms partition {node} c0 | {others} c1\n"
         );
@@ -592,7 +592,7 @@ fn lease_is_safe_only_within_its_clock_error_bound() {
             let text = format!(
                 "ios-scenario 1\ncluster clients=2 lease=3s/{clock_bound} client_retry=100ms client_deadline=300ms \
                  heartbeat=100ms election_timeout=3s\nseed {seed}\nclocks n0=100000 n1=100000 n2=100000\n\
-                 workload ops=2000 keys=1 reads=100% think=10ms..30ms\n{first_leader}\
+                 workload ops=2000 keys=1 reads=100% think=10ms..30ms\n{first_leader_faults}\
                  when any leads nth=2 crash c1\nwhen any leads nth=2 in=1ms c1 put k1 x\n\
                  when any leads nth=2 in=120ms crash c0\nrun 9s\n"
             );

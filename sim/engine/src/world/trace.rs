@@ -112,7 +112,7 @@ impl World {
         }
     }
 
-    /// Traces the result of a connection attempt, if the attempt succeeded.
+    /// Traces a connection attempt that succeeded. A refused attempt, given as `None`, is not traced.
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
@@ -138,6 +138,7 @@ impl World {
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
     }
 
+    /// Traces the submission of any disk operation, not only of a write.
     #[cold]
     pub(super) fn trace_write(&mut self, node: NodeId, incarnation: IncarnationNumber, op: OpId, action: &DiskAction) {
         let work = match action {
@@ -162,13 +163,13 @@ impl World {
         }
     }
 
-    /// Whether any batch is in fact chosen at the index of this acceptance.
+    /// Whether `fact` is an acceptance at an index where some batch is really chosen.
     #[cold]
     pub(super) fn is_chosen(&mut self, fact: &Fact) -> bool {
         matches!(fact, Fact::Accepted { index, .. } if self.ghost().is_chosen(*index))
     }
 
-    /// Reports that this acceptance completed a phase 2 quorum.
+    /// Traces that the acceptance in `fact` completed a phase 2 quorum.
     #[cold]
     pub(super) fn trace_chosen(&mut self, fact: &Fact) {
         if let Fact::Accepted { view, index, digest } = *fact {
@@ -205,7 +206,7 @@ impl World {
     }
 }
 
-/// Whether a fact appears in the trace. Slots are left out because they only repeat the records that they describe.
+/// Whether a journal fact appears in the trace. Slots are left out: they only repeat the records that they describe.
 fn is_traced(fact: &Fact) -> bool {
     !matches!(fact, Fact::Slot { .. })
 }

@@ -61,7 +61,7 @@ pub enum Loss {
     Damaged,
 }
 
-/// Describes the start or the end of a member's fault.
+/// Describes the start or the end of a fault that affects a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultText {
     /// One or a few words for a diagram.
@@ -75,7 +75,7 @@ pub struct FaultText {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskWork {
     Create,
-    /// Writes and syncs.
+    /// A write together with its sync.
     Write,
     Remove,
     Read,
@@ -149,7 +149,7 @@ pub enum TraceEvent {
     Stopped {
         node: NodeId,
     },
-    /// A member or a client is paused.
+    /// The member or client `end` is paused.
     Paused {
         end: Endpoint,
     },
@@ -169,8 +169,8 @@ pub enum TraceEvent {
         peer: NodeId,
         up: bool,
     },
-    /// A member reports a trace event of its own: a promise, an acceptance, a commit, a change of leader. This is the
-    /// member's belief, not a fact.
+    /// A member reports a trace event of its own: a promise, an acceptance, a commit, a change of leader. This is what
+    /// the member believes, which need not be true.
     NodeNote {
         node: NodeId,
         note: Note,
@@ -213,7 +213,7 @@ pub enum TraceEvent {
         op: OpId,
         error: DiskError,
     },
-    /// Facts that are now durable, so that they survive any crash of the member. Follows `Synced`.
+    /// Journal facts that are now durable, so that they survive any crash of the member. Follows `Synced`.
     Durable {
         node: NodeId,
         facts: Vec<Fact>,
@@ -241,7 +241,7 @@ pub enum TraceEvent {
     },
     /// A cut has ended.
     CutEnded {
-        /// The cut; `None` if all of them ended.
+        /// The cut that ended; `None` if all cuts ended.
         block: Option<BlockId>,
     },
     /// Links are clogged: messages on them wait.
@@ -314,7 +314,8 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    /// A client obtains, uses or loses a claim, observes a leader, or uses a stream of etcd's protocol.
+    /// A client obtains, uses or loses a claim: a lock, a leadership or a semaphore permit. The variant also reports
+    /// that a client observes the leader of an election, or uses a stream of etcd's protocol.
     Claim {
         client: u8,
         /// A word or two for diagrams.

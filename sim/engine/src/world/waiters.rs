@@ -3,31 +3,31 @@
 //! | waiter | awaited event | required reaction | bound in election timeouts |
 //! | --- | --- | --- | --- |
 //! | a watch | a key of the watch has changed | the client gets the event | 1 |
-//! | a claim with n permits | its key is among the n oldest in the queue | it is held, or it reads the queue | 1 |
-//! | an observer | the leader of the election or its value has changed | it reads the new leader | 1 |
-//! | the users of a lease | the time to live is over | the leader proposes the batch that ends the lease | 2 |
+//! | a claim with n permits | its key is among the n oldest in the queue | its client holds it or reads the queue | 1 |
+//! | an observer | the election has a new leader or a new value | the observer reads the election's leader | 1 |
+//! | the users of a lease | the lease's time is up | the cluster's leader proposes the batch that ends it | 2 |
 //! | an operator | a change of the configuration is committed | the leader takes its next step to end the epoch | 2 |
 //!
 //! The bounds are short because each rule covers only the wake-up itself, during which no request is pending. The
 //! oracle `availability` bounds the duration of the requests that follow.
 //!
 //! # Why correct code never violates the rules for clients
-//! The *path* of a client is the client, its connections, and the members at their ends. The time counts only while
+//! The *path* of a client is the client, its connections, and the members at their ends. Waiting time counts only while
 //! the client runs, every message on the path is timely, and every member on the path is undisturbed and has executed
 //! the change. Such a member sends the event at the end of its turn, or refuses the watch. At worst the client must
 //! first consume earlier events and return their credit, or open the watch. That takes only a few timely messages. A
-//! refusal or a closed connection makes the client back off, so the time counts again only after the longest backoff.
-//! It never counts on a connection that has lost a message, because that message may have opened the watch or returned
-//! credit.
+//! refusal or a closed connection makes the client back off, so counting resumes only after the longest backoff. No
+//! time counts while the client uses a connection that has lost a message, because that message may have opened the
+//! watch or returned credit.
 //!
 //! A recipe without a pending request has a watch that starts at the revision after its last read. If a claim has
 //! become one of the oldest since that read, a watched key ahead of it was deleted. If an election's leader has changed
 //! since an observer's read, the watched key has changed too. Either event makes the recipe send a request.
 //!
 //! # Why correct code never violates the rules for the leader
-//! The time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and its
-//! disk is idle. Then it needs no other member for its next step. Only a transfer of leadership holds that step back,
-//! for at most one election timeout after an operator's request.
+//! Idle time counts only while the leader is undisturbed, its window is open, it has executed all its proposals, and
+//! its disk is idle. Then it needs no other member for its next step. Only a transfer of leadership holds that step
+//! back, for at most one election timeout after an operator's request.
 
 use super::{World, claims::RecipeWait, client::SimClient, network::Arrivals, watches::CONSUME_DELAY_MAX};
 use crate::{oracle::Oracle, scenario::Scenario};
@@ -53,7 +53,7 @@ pub(super) struct Waiters {
 #[derive(Clone, Debug, Default)]
 struct Path {
     disturbed_until: Time,
-    /// For each member: connections with a lower id may have lost a message.
+    /// For each member, a connection id. The client's connections to it with a lower id may have lost a message.
     first_intact_connection: Vec<u64>,
     waits: Vec<Wait>,
 }
@@ -138,8 +138,8 @@ impl Waiters {
         }
     }
 
-    /// Resets the leader's idle time. The request may begin a transfer of leadership, during which the leader proposes
-    /// nothing.
+    /// Resets the leader's idle time. An operator's request may begin a transfer of leadership, during which the
+    /// leader proposes nothing.
     pub(super) fn on_operator_request(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.idle_since = None;
@@ -179,14 +179,14 @@ impl World {
         let (client, path) = (&self.clients[usize::from(client_id)], &self.waiters.paths[usize::from(client_id)]);
         let has_waiter = !client.watches.is_empty() || client.recipes.has_waiter();
         let health = has_waiter.then(|| self.path_health(client, path)).flatten();
-        let Some((healthy_since, executed)) = health.filter(|(since, _)| *since <= now) else {
+        let Some((healthy_since, executed_revision)) = health.filter(|(since, _)| *since <= now) else {
             return self.waiters.paths[usize::from(client_id)].waits.clear();
         };
         let watches = self.lagging_watches(client).map(|(watch, next)| Waiter::Watch { watch, next });
         let wait_of = |waiter: Waiter| {
             let known = path.waits.iter().find(|wait| wait.waiter == waiter).copied();
             let wait = known.unwrap_or(Wait { waiter, revision: self.change_log.latest(), executed_at: None });
-            let is_executed = executed.is_none_or(|executed| executed >= wait.revision);
+            let is_executed = executed_revision.is_none_or(|revision| revision >= wait.revision);
             Wait { executed_at: is_executed.then_some(wait.executed_at.unwrap_or(now)), ..wait }
         };
         let waits: Vec<Wait> = watches.chain(self.recipe_waits(client).map(Waiter::Recipe)).map(wait_of).collect();
@@ -262,9 +262,9 @@ impl World {
         let idle_since = node.map(|_| idle_since.unwrap_or(local_now));
         self.waiters.leader = Some(Leader { idle_since, ..leader });
         let Some((node, idle_since)) = node.zip(idle_since) else { return };
-        let knows_all = self.ghost.as_ref().is_some_and(|ghost| node.applied() >= ghost.chosen_prefix());
+        let has_executed_all = self.ghost.as_ref().is_some_and(|ghost| node.applied() >= ghost.chosen_prefix());
         let (due_after, what) = match node.service().next_expiry() {
-            _ if knows_all && node.epoch() < self.last_epoch() => (Span::ZERO, "its epoch had to end"),
+            _ if has_executed_all && node.epoch() < self.last_epoch() => (Span::ZERO, "its epoch had to end"),
             Some(expiry) => (expiry.since(node.status().log_time), "a lease had to expire"),
             None => return,
         };

@@ -30,7 +30,7 @@ pub(super) const CONSUME_DELAY_MAX: Span = Span::millis(20);
 /// How far the changes of the model have been passed on to the checks of claims and of the clients' history.
 #[derive(Debug)]
 pub struct ChangeLog {
-    /// The first revision that is not recorded.
+    /// The first revision that is not recorded yet.
     next: Revision,
     /// The revision of the last recorded change.
     latest: Revision,
@@ -84,11 +84,11 @@ impl World {
         while self.change_log.next <= self.model_check.model.state().revision {
             let revision = self.change_log.next;
             self.change_log.next = revision.next();
-            let number = history::store::change_count(revision);
+            let change_number = history::store::change_count(revision);
             let changes = self.model_check.model.changes_in(revision, revision.next()).to_vec();
             if changes.is_empty() {
-                // A request has raised the revision past this one.
-                self.change_log.left_out.add(number, false, false);
+                // No change has this revision: a request has made the store's revision skip it.
+                self.change_log.left_out.add(change_number, false, false);
             }
             // One request may change a key several times, and only its last change decides whether the key exists.
             let mut exists = BTreeMap::new();
@@ -99,7 +99,7 @@ impl World {
                 let key = &change.after.key;
                 if is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
-                    self.change_log.left_out.add(number, existed, !change.deleted);
+                    self.change_log.left_out.add(change_number, existed, !change.deleted);
                 }
             }
         }
@@ -197,9 +197,9 @@ impl World {
         let incarnation = client.incarnation;
         let Some(SimWatch { next, .. }) = client.watches.remove(&watch) else { return };
         // A restored state cannot be watched below its first revision, even before the cluster has started.
-        let compacted = self.model_check.model.state().oldest.max(Revision(1));
+        let oldest_available = self.model_check.model.state().oldest.max(Revision(1));
         match why {
-            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= compacted => {
+            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= oldest_available => {
                 self.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.now() + CONSUME_DELAY_MAX;
@@ -222,7 +222,7 @@ impl World {
     pub(super) fn lagging_watches(&self, client: &SimClient) -> impl Iterator<Item = (WatchId, Revision)> {
         let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            // A stale watch may stay at a member that is cut off for ever.
+            // A watch that accepts stale events may stay at a member that is cut off for ever.
             !filter.stale && self.matching_changes(filter, watch.next, self.change_log.next).next().is_some()
         };
         client.watches.iter().filter(move |(_, watch)| is_lagging(watch)).map(|(id, watch)| (*id, watch.next))

@@ -3,7 +3,7 @@
 
 use super::*;
 
-/// All keys with their entries, as text.
+/// All keys with their entries at this revision, as text.
 fn state(store: &Store, revision: Revision) -> String {
     let mut reply = Vec::new();
     let range = Range { at: revision, ..Range::new(Keys::ALL) };

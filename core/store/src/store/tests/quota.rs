@@ -57,8 +57,8 @@ fn reserve_is_bounded_and_reclaimed() {
     let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
-        let admitted = harness.store.check(Access::Write, &request);
-        admitted.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
+        let verdict = harness.store.check(Access::Write, &request);
+        verdict.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
     });
     assert_eq!(admitted.count(), 1031, "the reserve is 256 KiB");
     assert_eq!(admit(&harness, &[GRANT]), FULL);
@@ -67,7 +67,7 @@ fn reserve_is_bounded_and_reclaimed() {
 }
 
 #[test]
-fn above_the_ceiling_only_the_reserve_and_requests_that_cannot_grow_are_admitted() {
+fn above_the_ceiling_a_request_is_admitted_only_if_it_fits_the_reserve_or_cannot_grow_the_state() {
     let harness = full_store(65);
     let delete = Operation::delete(b"j\0");
     assert_eq!(admit(&harness, &[put(b"n", b"10")]), FULL);

@@ -24,7 +24,7 @@ fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<CommandResult> {
     answers
 }
 
-/// Registers a session and executes operations in it, one millisecond apart.
+/// Registers a session and executes each operation in it as a request of its own, one millisecond apart.
 fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId {
     let mut submit = |command: Command| {
         let mut batch = BatchBuilder::default();
@@ -48,7 +48,7 @@ fn state(lease: LeaseId) -> Machine<Store> {
     machine
 }
 
-/// Restores `state`, and applies the start batch at `micros`, a Unix time.
+/// Restores `state`, and applies the batch that starts the restored cluster at the Unix time `micros`.
 fn restart_from(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
     let mut machine = state.clone().prepare_restore(leases);
     apply(&mut machine, &Batch::start(micros * 1000));
@@ -69,7 +69,7 @@ fn finish_snapshot(mut snapshotter: Snapshotter, machine: &mut Machine<Store>) -
 }
 
 #[test]
-fn restored_members_have_equal_state_before_start() {
+fn restored_members_have_equal_state_before_the_start_batch() {
     let configuration = configuration();
     let restoration = |node: NodeId, leases| {
         Restoration::new(node, &configuration, state(LeaseId(7)), leases, u64::from(node.0)).unwrap()
@@ -160,7 +160,7 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
 }
 
 #[test]
-fn snapshots_hold_the_state_before_and_after_the_start() {
+fn snapshots_begun_before_and_after_the_start_batch_hold_the_state_at_their_beginning() {
     let history = ConfigurationHistory::new(configuration());
     let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
     for _ in 0..2 {

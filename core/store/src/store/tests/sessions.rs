@@ -30,7 +30,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let value = "v".repeat((1 << 20) - 100);
     let put = crate::text::parse_line(&format!("put long {value}")).unwrap().1;
     apply(&mut machine, request(1, &put));
-    // Each reply contains the value twice, and 32 replies fill the reply cache that all sessions share.
+    // Each reply contains the value twice, so 32 replies fill the reply cache that all sessions share.
     let read = "get long; get long";
     let line =
         |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;

@@ -1,4 +1,4 @@
-//! Tests of snapshots: taken in steps under load, restored, and restored from invalid data.
+//! Tests of snapshots: taking them in steps under load, restoring them, and rejecting invalid data.
 
 use crate::{Operation, Store, request::encode};
 use alloc::{vec, vec::Vec};
@@ -42,17 +42,17 @@ impl<S: Service> Workload<S> {
         self.rng.next_u64() % limit
     }
 
-    fn apply(&mut self) {
+    fn apply_random_batch(&mut self) {
         self.time_ms += self.random_below(40);
         let mut builder = BatchBuilder::default();
         for _ in 0..=self.random_below(3) {
-            let command = self.command();
+            let command = self.random_command();
             builder.push(&command);
         }
         self.apply_batch(&builder.finish(stamp(self.time_ms)));
     }
 
-    fn command(&mut self) -> Command {
+    fn random_command(&mut self) -> Command {
         if self.sessions.is_empty() || self.random_below(6) == 0 {
             return Command::Register;
         }
@@ -90,7 +90,7 @@ impl<S: Service> Workload<S> {
         let mut blocks = vec![];
         while !snapshot.is_finished() {
             blocks.extend(snapshot.block(&mut self.machine, size, <[u8]>::to_vec));
-            (0..batches_per_block).for_each(|_| self.apply());
+            (0..batches_per_block).for_each(|_| self.apply_random_batch());
         }
         assert!(blocks.iter().rev().skip(1).all(|block| block.len() == size));
         blocks
@@ -106,7 +106,7 @@ impl<S: Service> Workload<S> {
 fn incremental_snapshot_under_load_equals_atomic_snapshot() {
     for seed in 0..60 {
         let mut workload = Workload::new(Store::default(), seed);
-        (0..seed * 2).for_each(|_| workload.apply());
+        (0..seed * 2).for_each(|_| workload.apply_random_batch());
         let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
         let at_once = workload.snapshot(1 << 20, 0).concat();
         let original = workload.machine.clone();
@@ -124,7 +124,7 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
         replay.time_ms = workload.time_ms;
         for _ in 0..30 {
             let mut builder = BatchBuilder::default();
-            (0..3).for_each(|_| builder.push(&replay.command()));
+            (0..3).for_each(|_| builder.push(&replay.random_command()));
             replay.time_ms += replay.random_below(60);
             let batch = builder.finish(stamp(replay.time_ms));
             let index = original.applied().next();
@@ -140,7 +140,7 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
 #[test]
 fn aborted_snapshot_leaves_no_state() {
     let mut workload = Workload::new(Store::default(), 7);
-    (0..50).for_each(|_| workload.apply());
+    (0..50).for_each(|_| workload.apply_random_batch());
     let before = workload.machine.clone();
     let mut snapshot = Snapshotter::begin(&mut workload.machine, &workload.history);
     assert!(snapshot.block(&mut workload.machine, 64, |_| ()).is_some());
@@ -151,7 +151,7 @@ fn aborted_snapshot_leaves_no_state() {
 #[test]
 fn a_service_without_state_has_a_snapshot_too() {
     let mut workload = Workload::new((), 1);
-    (0..10).for_each(|_| workload.apply());
+    (0..10).for_each(|_| workload.apply_random_batch());
     let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
     let blocks = workload.snapshot(100, 1);
     let (restored, _) = workload.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
@@ -161,7 +161,7 @@ fn a_service_without_state_has_a_snapshot_too() {
 #[test]
 fn corrupt_snapshot_stream_is_rejected() {
     let mut workload = Workload::new(Store::default(), 3);
-    (0..60).for_each(|_| workload.apply());
+    (0..60).for_each(|_| workload.apply_random_batch());
     let (index, state_hash) = (workload.machine.applied(), workload.machine.state_hash());
     let whole = workload.snapshot(1 << 20, 0).concat();
     let is_accepted = |bytes: &[u8]| {

@@ -138,7 +138,7 @@ fn gap_ends_the_chosen_prefix() {
 
 #[test]
 fn detects_leader_without_phase1_quorum() {
-    // In a cluster of three, a majority for phase 2 needs two members for phase 1; with `fixed:1` all three are needed.
+    // In a cluster of three, phase 1 needs two members if phase 2 needs a majority, and all three with `fixed:1`.
     for (quorum, valid) in [(QuorumSpec::Majority, true), (QuorumSpec::Fixed(1), false), (QuorumSpec::OneIn, false)] {
         let mut test = Fixture::new(quorum);
         test.elect(N0, N1, 1, Vec::new());
@@ -151,7 +151,7 @@ fn detects_leader_without_phase1_quorum() {
 }
 
 #[test]
-fn detects_leading_a_foreign_or_reused_view() {
+fn detects_leading_a_view_of_another_member_or_incarnation() {
     let owned = view(1, N0);
     for (node, valid) in [(N0, true), (N1, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -170,7 +170,7 @@ fn detects_leading_a_foreign_or_reused_view() {
 #[test]
 fn detects_conflict_with_batch_that_may_still_be_chosen() {
     let (old, new) = (view(1, N0), view(2, N2));
-    // Only n0 has accepted. n1 has either promised the new view or may still accept in the old one.
+    // Only n0 has accepted. Either n1 has promised the new view, or it may still accept in the old one.
     for (promised, number, valid) in [(true, 2, true), (false, 1, true), (false, 2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.proposes(old, 1, 1);
@@ -197,7 +197,7 @@ fn detects_unconfirmed_leader_read() {
     let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     // Each case gives the view that n1 acknowledges after the read arrives (if any), whether n0 restarts before it
     // answers, and the tag in the answer.
-    for (followed, restarts, tag, valid) in [
+    for (acked_view, restarts, tag, valid) in [
         (Some(view), false, 5, true),
         (None, false, 5, false),
         (Some(View::ZERO), false, 5, false),
@@ -207,8 +207,8 @@ fn detects_unconfirmed_leader_read() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.sends(N1, ack(view));
         test.ghost.on_request(N0, connection, &read);
-        if let Some(followed) = followed {
-            test.sends(N1, ack(followed));
+        if let Some(acked_view) = acked_view {
+            test.sends(N1, ack(acked_view));
         }
         if restarts {
             test.opens(N0, view, 2);
@@ -242,10 +242,10 @@ fn detects_unconfirmed_read_index() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    let index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
+    let read_index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
     // Each case says whether a follower acknowledges the leader's heartbeat after the read arrived at n2, and which
     // member then sends which read index.
-    for (followed, sender, reported, valid) in [
+    for (is_acked, sender, reported, valid) in [
         (true, N0, Some(Index::ZERO), true),
         (false, N0, Some(Index::ZERO), false),
         (true, N1, Some(Index::ZERO), false),
@@ -254,10 +254,10 @@ fn detects_unconfirmed_read_index() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.sends(N1, ack());
         test.ghost.on_request(N2, connection, &read);
-        if followed {
+        if is_acked {
             test.sends(N1, ack());
         }
-        test.ghost.on_send(test.now, sender, NodeSet::only(N2), &index(reported));
+        test.ghost.on_send(test.now, sender, NodeSet::only(N2), &read_index(reported));
         test.ghost.on_reply(test.now, N2, connection, &answer);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "") }
     }
@@ -268,13 +268,13 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
-    let reported = |high| {
+    let high_water = |high| {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
         PeerMessage::HighWater { nonce, high, commit_index, view }
     };
-    // Each case gives the report (member, last index) sent before the read arrives, the report sent afterwards,
-    // whether n2 has executed as much as n0, and the expected violation.
-    for (before, after, executes, violation) in [
+    // Each case gives the report sent before the read arrives, the report sent afterwards, whether n2 has executed as
+    // much as n0, and the expected violation. A report is a pair of its sender and the sender's last index.
+    for (before, after, has_caught_up, violation) in [
         (None, Some((N1, 1)), true, None),
         (Some((N1, 1)), None, true, Some("only {n2} reported")),
         (None, Some((N1, 0)), true, Some("it has accepted 1 durably")),
@@ -283,15 +283,15 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         test.applies(N0, 1, 1, Span::ZERO, 0);
-        let report = |test: &mut Fixture, sender: Option<(NodeId, u64)>| {
-            if let Some((node, high)) = sender {
-                test.ghost.on_send(test.now, node, NodeSet::only(N2), &reported(high));
+        let send_report = |test: &mut Fixture, report: Option<(NodeId, u64)>| {
+            if let Some((node, high)) = report {
+                test.ghost.on_send(test.now, node, NodeSet::only(N2), &high_water(high));
             }
         };
-        report(&mut test, before);
+        send_report(&mut test, before);
         test.ghost.on_request(N2, connection, &read);
-        report(&mut test, after);
-        if executes {
+        send_report(&mut test, after);
+        if has_caught_up {
             test.applies(N2, 1, 1, Span::ZERO, 0);
         }
         test.ghost.on_reply(test.now, N2, connection, &answer);
@@ -309,13 +309,13 @@ fn refused_retry_keeps_the_original_read_pending() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let refused = ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED };
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
-    for (answers, valid) in [(1, true), (2, false)] {
+    for (answer_count, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.ghost.on_request(N0, connection, &read);
         test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         test.ghost.on_request(N0, connection, &read);
         test.ghost.on_reply(test.now, N0, connection, &refused);
-        for _ in 0..answers {
+        for _ in 0..answer_count {
             test.ghost.on_reply(test.now, N0, connection, &answer);
         }
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "nobody sent") }
@@ -324,11 +324,11 @@ fn refused_retry_keeps_the_original_read_pending() {
 
 #[test]
 fn detects_out_of_order_execution_and_state_divergence() {
-    for (node, first, valid) in [(N0, 1, true), (N0, 2, false)] {
+    for (node, index, valid) in [(N0, 1, true), (N0, 2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         test.chooses(2, 2);
-        test.applies(node, first, first, Span::ZERO, 0);
+        test.applies(node, index, index, Span::ZERO, 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Application, "executes 2 right after 0") }
     }
     for (hash, valid) in [(7, true), (8, false)] {
@@ -358,8 +358,8 @@ fn detects_proposal_beyond_the_window() {
 
 #[test]
 fn detects_duplicate_execution() {
-    // Each case says where the same request is executed again: on another member, in another incarnation, or in the
-    // same one.
+    // Each case says where the same request is executed again: on another member, in another incarnation of n0, or in
+    // the same incarnation.
     for (node, index, position, restarted, valid) in [
         (N1, 1, 0, false, true),
         (N1, 2, 0, false, false),
@@ -396,8 +396,8 @@ fn detects_inconsistent_or_unrequested_reply() {
 
 #[test]
 fn detects_log_time_that_runs_fast_or_backward() {
-    // Log time starts at 100 ms. Each case gives its value in milliseconds after one second of real time. Clocks are at
-    // most 1000 ppm fast, and the check allows one more millisecond of slack.
+    // Log time starts at 100 ms. Each case gives the log time, in milliseconds, after one second of real time. Clocks
+    // are at most 1000 ppm fast, and the check allows one more millisecond of slack.
     for (log_time, valid) in [(1_000, true), (1_101, true), (1_103, false), (99, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -424,7 +424,7 @@ fn log_time_jump_is_bounded_by_clock_jump() {
 }
 
 #[test]
-fn detects_lease_read_after_earliest_expiry() {
+fn detects_lease_read_once_the_lease_may_have_expired() {
     for (micros, valid) in [(90_909, true), (90_910, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let view = view(1, N0);
@@ -436,22 +436,22 @@ fn detects_lease_read_after_earliest_expiry() {
 }
 
 #[test]
-fn each_stamp_is_at_most_one_step_above_the_previous_one() {
+fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
     for (stamp, valid) in [(100, true), (1_100, true), (99, false), (1_101, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
         test.now = test.now + Span::secs(2);
         test.applies(N0, 1, 100, Span::millis(100), 0);
-        // The rule holds within one view (`test`) and across a view change (`next`). In `next`, the new leader starts
-        // from the log time after index 1.
-        let second = view(2, N1);
-        let mut next = Fixture::with_leader(N0, N1, 1);
-        next.chooses(1, 100);
-        next.applies(N0, 1, 100, Span::millis(100), 0);
-        next.note(N1, Note::Promised { view: second });
-        next.stores_identity(N1, second, 1);
-        next.note(N1, Note::WindowOpened { view: second, commit_index: Index(1) });
-        for (mut test, view) in [(test, view(1, N0)), (next, second)] {
+        // The rule holds within one view (`test`) and across a view change (`failover`). In `failover`, the new leader
+        // starts from the log time after index 1.
+        let new_view = view(2, N1);
+        let mut failover = Fixture::with_leader(N0, N1, 1);
+        failover.chooses(1, 100);
+        failover.applies(N0, 1, 100, Span::millis(100), 0);
+        failover.note(N1, Note::Promised { view: new_view });
+        failover.stores_identity(N1, new_view, 1);
+        failover.note(N1, Note::WindowOpened { view: new_view, commit_index: Index(1) });
+        for (mut test, view) in [(test, view(1, N0)), (failover, new_view)] {
             test.sends_accept(view, 2, stamp, 0);
             if valid {
                 test.assert_ok()
@@ -490,9 +490,9 @@ fn detects_early_session_expiry() {
 #[test]
 fn detects_oversized_batch_and_message_to_self() {
     let keep_alive = Command::KeepAlive { session: SESSION };
-    for (commands, valid) in [(2, true), (3, false)] {
+    for (command_count, valid) in [(2, true), (3, false)] {
         let mut builder = BatchBuilder::default();
-        (0..commands).for_each(|_| builder.push(&keep_alive));
+        (0..command_count).for_each(|_| builder.push(&keep_alive));
         let mut test = Fixture::with_leader(N0, N1, 1);
         let (view, index, batch) = (view(1, N0), Index(1), builder.finish(Stamp::without_leader(Time::ZERO)));
         test.sends(N0, PeerMessage::Accept { view, index, batch, commit_index: Index::ZERO, coordinator: N0 });

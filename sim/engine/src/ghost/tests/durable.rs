@@ -80,13 +80,13 @@ fn detects_new_acceptance_below_a_sent_promise() {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let (old, new) = (view(1, N0), view(2, N2));
         test.proposes(old, 1, 1);
-        let before = vec![entry(1, Some((old, 1)))];
+        let acceptances = vec![entry(1, Some((old, 1)))];
         if valid {
             test.stores(N1, old, 1, 1);
         }
         test.note(N1, Note::Promised { view: new });
         test.stores_identity(N1, new, 1);
-        test.promises(N1, new, if valid { before } else { Vec::new() });
+        test.promises(N1, new, if valid { acceptances } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
         test.stores(N1, old, 1, 1);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "after it has promised 2.n2") }
@@ -115,7 +115,7 @@ fn detects_acceptance_used_before_it_is_durable() {
 }
 
 #[test]
-fn acceptance_from_another_view_counts_only_once_chosen() {
+fn acceptance_from_another_view_counts_only_if_the_batch_is_chosen() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let (old, new) = (view(1, N0), view(2, N2));
@@ -153,9 +153,9 @@ fn detects_promise_that_omits_an_acceptance() {
     }
 }
 
-/// A repeated promise may be sent after the leader of its view has begun to propose.
+/// A member may send a promise again after the leader of the promised view has begun to propose.
 #[test]
-fn a_promise_need_not_report_proposals_of_its_own_view() {
+fn a_promise_need_not_report_acceptances_in_the_promised_view() {
     for (view, valid) in [(view(2, N2), true), (view(2, N0), false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.elect(N2, N1, 2, Vec::new());
@@ -165,9 +165,10 @@ fn a_promise_need_not_report_proposals_of_its_own_view() {
     }
 }
 
-/// A promise is sent only after it is synced. It need not report records that become durable during that wait.
+/// A promise is sent only after it is synced. It need not report records that become durable while it waits for the
+/// sync.
 #[test]
-fn promise_must_report_only_earlier_commits() {
+fn a_promise_need_not_report_commits_recorded_after_it_was_made() {
     for (recorded_before, valid) in [(true, false), (false, true)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -213,7 +214,7 @@ fn recovered_state(identity: Identity, base: Index, entries: Vec<RecoveredEntry>
 
 #[test]
 fn compaction_requires_a_durable_and_correct_snapshot() {
-    let prepare = || {
+    let set_up = || {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
         test.applies(N0, 1, 1, Span::millis(1), 77);
@@ -225,7 +226,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
         let recovered = recovered_state(identity(N1, view(1, N0), 1), Index(1), Vec::new());
         test.ghost.on_restart(test.now, N1, &recovered);
     };
-    let mut valid = prepare();
+    let mut valid = set_up();
     valid.durable(N1, snapshot(77));
     restart(&mut valid);
     valid.assert_ok();
@@ -235,20 +236,20 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     valid.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
     valid.assert_violation(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
-    let mut missing = prepare();
+    let mut missing = set_up();
     restart(&mut missing);
     missing.assert_violation(Oracle::Durability, "n1 recovers a log compacted up to 1");
 
-    let mut wrong = prepare();
+    let mut wrong = set_up();
     wrong.durable(N1, snapshot(78));
     wrong.assert_violation(Oracle::Application, "n1 has a snapshot of state");
 
     let installed = Note::Installed { index: Index(1), state_hash: 77 };
-    let mut early = prepare();
+    let mut early = set_up();
     early.note(N1, installed.clone());
     early.assert_violation(Oracle::Durability, "n1 installs a log compacted up to 1");
 
-    let mut regressed = prepare();
+    let mut regressed = set_up();
     regressed.durable(N0, snapshot(77));
     regressed.note(N0, installed);
     regressed.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
@@ -297,7 +298,7 @@ fn with_incomplete_log() -> Fixture {
 }
 
 #[test]
-fn incomplete_log_must_be_reported_and_forbids_high_water() {
+fn member_with_incomplete_log_must_say_so_in_promises_and_send_no_high_water() {
     let high_water = || PeerMessage::HighWater {
         nonce: (Incarnation(1), 1),
         high: Index(9),
@@ -311,10 +312,10 @@ fn incomplete_log_must_be_reported_and_forbids_high_water() {
     test.assert_violation(Oracle::Read, "although it has lost records");
 
     let mut test = with_incomplete_log();
-    let reported = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
-    test.sends(N1, PeerMessage::Promise(Box::new(reported())));
+    let with_loss = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
+    test.sends(N1, PeerMessage::Promise(Box::new(with_loss())));
     test.assert_ok();
-    test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..reported() })));
+    test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..with_loss() })));
     test.assert_violation(Oracle::Recovery, "although it has lost records");
 }
 
@@ -339,7 +340,7 @@ fn detects_read_after_snapshot_loss() {
         if lost {
             test.note(N1, Note::SnapshotLost { index: Index(1) });
         }
-        // Losing a snapshot does not affect reads at a member that has already executed up to its index.
+        // Losing a snapshot does not affect reads at a member that has already executed up to the snapshot's index.
         test.note(N0, Note::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
             let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });

@@ -7,11 +7,12 @@ fn disks() -> Vec<DiskNonce> {
     (0..3).map(DiskNonce).collect()
 }
 
-/// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2. They choose that index too.
+/// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2. They choose a batch there too.
 fn after_change() -> (Fixture, ConfigurationDraft) {
     after_edited_change(|_| {})
 }
 
+/// Like [`after_change`], but `edit` modifies the change before it is requested.
 fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let genesis = test.ghost.log.epochs().range_of(Epoch::ZERO).unwrap().draft.clone();
@@ -72,12 +73,12 @@ fn entering_an_epoch_requires_all_earlier_entries() {
 
 #[test]
 fn detects_acceptance_outside_its_epoch() {
-    let later = |epoch| View { round: View::first_of(Epoch(epoch)).round + 1, node: N0 };
+    let view_in = |epoch| View { round: View::first_of(Epoch(epoch)).round + 1, node: N0 };
     for (view, index, text) in [
         (view(1, N0), 3, "3 is proposed in epoch 0, which decides only 1 to 2"),
-        (later(1), 2, "2 is proposed in epoch 1, which decides only 3 to its end"),
-        (later(2), 3, "epoch 2 is used, but no change to it is chosen"),
-        (later(1), 3, "n0 accepts 3 in 1:1.n0, and has durably entered only epoch 0"),
+        (view_in(1), 2, "2 is proposed in epoch 1, which decides only 3 to its end"),
+        (view_in(2), 3, "epoch 2 is used, but no change to it is chosen"),
+        (view_in(1), 3, "n0 accepts 3 in 1:1.n0, and has durably entered only epoch 0"),
     ] {
         let (mut test, _) = after_change();
         test.stores(N0, view, index, 9);

@@ -1,4 +1,5 @@
-//! Tests of the oracles: each accepts a correct sequence of events and rejects the same sequence with one mistake.
+//! Tests of the oracles: each oracle must accept a correct sequence of events, and reject the same sequence with one
+//! mistake.
 
 mod choice;
 mod durable;
@@ -21,7 +22,7 @@ fn view(round: u64, node: NodeId) -> View {
     View { round, node }
 }
 
-/// A batch with a unique digest, stamped with `number` milliseconds.
+/// The batch that the tests identify by `number`. It is stamped with `number` milliseconds, so its digest is unique.
 fn batch(number: u64) -> Batch {
     BatchBuilder::default().finish(Stamp::without_leader(Time::ZERO + Span::millis(number)))
 }
@@ -37,7 +38,7 @@ fn digest(number: u64) -> Digest {
     batch(number).digest()
 }
 
-/// A ghost of three members with a window of two.
+/// The ghost of a cluster with three members and a window of two.
 struct Fixture {
     ghost: Ghost,
     now: Time,
@@ -112,6 +113,7 @@ impl Fixture {
         self.note(node, Note::Opened { incarnation, promised, unknown: 0, loss: false });
     }
 
+    /// Makes an acceptance of the batch `number` durable on `node`.
     fn stores(&mut self, node: NodeId, view: View, index: u64, number: u64) {
         self.durable(node, Fact::Accepted { view, index: Index(index), digest: digest(number) });
     }
@@ -149,11 +151,13 @@ impl Fixture {
         self.note(node, Note::Committed { index, digest, how: Learned::Counted });
     }
 
+    /// Reports that `node` has executed the whole batch `number` at `index`.
     fn applies(&mut self, node: NodeId, index: u64, number: u64, log_time: Span, state_hash: u64) {
         let (index, digest, log_time) = (Index(index), digest(number), Time::ZERO + log_time);
         self.note(node, Note::Applied { index, digest, log_time, state_hash });
     }
 
+    /// Reports that `node` has executed one request of `SESSION`, at `position` in the batch at `index`.
     fn executes(&mut self, node: NodeId, index: u64, position: u32, sequence: u64) {
         let sequence = Sequence(sequence);
         self.note(node, Note::Executed { index: Index(index), position, session: SESSION, sequence });
@@ -202,7 +206,7 @@ fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
 }
 
 #[test]
-fn correct_run_passes_and_exercises_every_oracle() {
+fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let (number, view) = (1, view(1, N0));
     test.chooses(1, number);

@@ -65,7 +65,7 @@ impl Argument for Sides {
     }
 }
 
-/// The component that is slow.
+/// The component of a node that a fault slows down or throttles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Component {
     Disk,
@@ -189,8 +189,8 @@ impl Argument for Shift {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Round(pub u64);
 
-/// The highest round that a scenario may use. It leaves enough rounds for the rest of the run, because members ignore
-/// views with a round above [`View::ROUND_MAX`].
+/// The highest round that a scenario may use. Members ignore views with a round above [`View::ROUND_MAX`], so this
+/// limit is lower and leaves enough rounds for the rest of the run.
 const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
 
 impl Argument for Round {
@@ -208,7 +208,8 @@ impl Argument for Round {
     }
 }
 
-/// `writes=N value=BYTES over=TIME`: writes at even intervals, or all at once.
+/// `writes=N value=BYTES over=TIME`: `N` writes with values of `BYTES` bytes, spread evenly over `TIME`. If `TIME` is
+/// zero, they start all at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Writes {
     pub writes: u32,

@@ -113,7 +113,7 @@ impl Argument for Retry {
 }
 
 impl Scenario {
-    /// The configuration that the cluster is bootstrapped with, and one for each change in the plan.
+    /// The configuration that the cluster is bootstrapped with, and one configuration for each change in the plan.
     pub fn configurations(&self) -> Result<Vec<Configuration>, String> {
         let changes = self.plan.iter().filter_map(|line| match &line.action {
             Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {

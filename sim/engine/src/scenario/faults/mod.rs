@@ -186,8 +186,8 @@ impl Action {
         }
         let second = rest.peek().unwrap_or_default();
         let matches_both_words = |name: &&&str| match name.split_once(' ') {
-            Some((name, "cX")) => name == first && ClientId::parse(second).is_some(),
-            Some((name, object)) => name == first && object == second,
+            Some((verb, "cX")) => verb == first && ClientId::parse(second).is_some(),
+            Some((verb, object)) => verb == first && object == second,
             None => false,
         };
         let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
@@ -199,8 +199,8 @@ impl Action {
         read_fault(name, rest)
     }
 
-    /// Checks that everything the action refers to exists. `has_trigger` says whether its line waits for a protocol
-    /// event.
+    /// Checks that everything the action refers to exists. `has_trigger` says whether the action's line waits for a
+    /// protocol event.
     pub(crate) fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         if let Action::Client { client, operation } = self {
             check::client(scenario, *client)?;

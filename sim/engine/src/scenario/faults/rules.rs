@@ -29,9 +29,9 @@ impl Rot {
         check::require(*part != RotPart::Snapshot || index.is_none(), || {
             "a snapshot takes no index, because there is at most one".into()
         })?;
-        let segment = *part == RotPart::Segment;
-        check::require(!segment || index.is_none(), || "a segment takes no index, because it holds many".into())?;
-        check::require(!segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
+        let is_segment = *part == RotPart::Segment;
+        check::require(!is_segment || index.is_none(), || "a segment takes no index, because it holds many".into())?;
+        check::require(!is_segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
             "the damage to a segment must be whole, zero or unreadable".into()
         })
     }
@@ -48,7 +48,7 @@ impl WipeDisk {
 
 impl Jump {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        // A lease assumes a bound on the rate error of clocks, and no jumps.
+        // A lease assumes that the rate error of clocks is bounded, and that clocks do not jump.
         check::require(scenario.cluster.lease.is_none(), || {
             "the error of a clock that jumps exceeds the bound of every lease: this needs lease=off".into()
         })

@@ -5,6 +5,8 @@ use crate::scenario::{Liveness, Scenario};
 use crate::world::client_driver::OPERATOR;
 use iosdb_core::{Caller, Index, SessionId};
 
+/// A part of the expected violation's text, and a function that provokes the violation. The function gets the world,
+/// the current time, the leader and another member.
 type Case = (&'static str, fn(&mut World, Time, NodeId, NodeId));
 
 const REQUEST: ClientRequest = ClientRequest {

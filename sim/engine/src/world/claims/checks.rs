@@ -26,7 +26,7 @@ pub struct ClaimLog {
     last_token: Revision,
     /// The fencing token that was last written to the guarded key.
     last_written_token: u64,
-    /// The keys of the queue with their values, oldest first.
+    /// The keys of the queue with their values, oldest first. Despite the type, only the first entry leads.
     queue: Vec<Leader>,
     /// Every state that the head of the queue has had.
     leaders: Vec<Option<Leader>>,
@@ -59,8 +59,8 @@ impl ClaimLog {
         self.holders.contains_key(&client_id)
     }
 
-    /// Registers a new process of an observing client. It must not report an earlier state than the client's previous
-    /// process did.
+    /// Registers a new process of an observing client. That process must not report an earlier state than the client's
+    /// previous process did.
     pub(super) fn begin_observing(&mut self, client_id: u8) {
         self.observers.entry(client_id).or_insert(ObserverProgress { index: 0, has_reported: false }).has_reported =
             false;
@@ -81,7 +81,7 @@ impl ClaimLog {
         self.queue.iter().take(usize::from(count)).any(|entry| entry.fence.key == key)
     }
 
-    /// Applies a change to the queue. Returns the value that it replaces.
+    /// Applies a change to the queue. Returns the key's previous value, if it had one.
     fn record(&mut self, Event { pair, deleted, .. }: &Event<'_>) -> Option<Bytes> {
         let value = Bytes::copy_from_slice(pair.value);
         let replaced = match self.queue.iter().position(|entry| entry.fence.key == pair.key) {
@@ -109,8 +109,8 @@ impl World {
         let is_new = log.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
         let Some(token) = token else { return is_new };
         let others = log.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
-        let (count, last_token) = (others.clone().count(), log.last_token);
-        if count >= usize::from(kind.permits()) {
+        let (other_holders, last_token) = (others.clone().count(), log.last_token);
+        if other_holders >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", and c{other} does so until {}", holding.until)).collect();
             self.report_violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
@@ -119,7 +119,7 @@ impl World {
         } else if is_new {
             self.claim_log.last_token = token;
             self.outcome.counters.count(Counter::LocksTaken);
-            sometimes!(self.outcome, PermitsShared, count > 0);
+            sometimes!(self.outcome, PermitsShared, other_holders > 0);
             self.trace_claim(client_id, "holds", || format!("gets {}, with the token {token}", claim_noun(kind)));
         }
         is_new

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use iosdb_core::{Time, client::OperationId};
 use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
 
-/// The contender's requests are numbered from here. Those of the lease have lower numbers.
+/// The contender's requests are numbered from here. The requests of `lease` have lower numbers.
 const FIRST_REQUEST: u64 = ID_RANGE_SIZE / 2;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct LeasedContender {
 }
 
 impl LeasedContender {
-    /// `lease` must be a claim without a target.
+    /// `lease` must be a claim without a target, which only keeps a lease alive.
     pub fn new(lease: Claim, acquire_deadline: Time) -> Self {
         Self { lease, holding: None, contender: None, acquire_deadline, last_report: None }
     }
@@ -86,8 +86,8 @@ impl Recipe for LeasedContender {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let waiting = self.contender.as_ref().and_then(Contender::deadline);
+        let contender_deadline = self.contender.as_ref().and_then(Contender::deadline);
         let timeout = Some(self.acquire_deadline).filter(|at| *at != Time::NEVER);
-        [self.lease.deadline(), waiting, timeout].into_iter().flatten().min()
+        [self.lease.deadline(), contender_deadline, timeout].into_iter().flatten().min()
     }
 }

@@ -48,12 +48,13 @@ const GUARDED_KEY: &[u8] = b"guarded";
 const ID_RANGE_SIZE: u64 = 1 << 20;
 /// The start of the first id range. That range belongs to a client's observer; the ranges of its claims follow.
 const OBSERVER_ID: u64 = 1 << 40;
-/// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
+/// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
+/// of these writes.
 const WRITE_ID: u64 = ID_RANGE_SIZE - 1;
 /// The longest time to live of a claim's lease.
 pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
-/// of 1 %; the remainder is left for the error of the members' clocks.
+/// of 1 %; the remaining 0.1 % is left for the error of the members' clocks.
 const CLIENT_SKEW_PPM: i64 = 9000;
 /// In a healed cluster, a waiter gives up after this many failed requests. Otherwise it might retry forever, because
 /// its lease may be shorter than a round trip.
@@ -90,7 +91,7 @@ struct RunningRecipe {
 #[derive(Debug)]
 struct SimClaim {
     running: RunningRecipe,
-    /// The first number of the claim's id range.
+    /// The start of the claim's id range.
     id: u64,
     ttl: Span,
     /// How long the application holds the claim.
@@ -107,7 +108,7 @@ struct SimClaim {
 #[derive(Clone, Debug)]
 pub enum ClaimStep {
     Begin,
-    /// An input for the recipe whose id range begins at this number.
+    /// An input for the recipe whose id range starts at this id.
     Input(u64, RecipeInput),
     /// The holder writes with its token.
     Write(Fence),
@@ -127,7 +128,7 @@ impl RunningRecipe {
         }
     }
 
-    /// Returns the outputs, and the simulated time for a new timer.
+    /// Passes an input to the recipe. Returns the outputs and, if a new timer is needed, its simulated time.
     fn step(&mut self, now: Time, input: RecipeInput) -> (Vec<RecipeOutput>, Option<Time>) {
         let (local, mut outputs) = (self.clock.at(now), Vec::new());
         if let RecipeInput::Outcome { request, .. } = &input {
@@ -169,7 +170,7 @@ impl World {
         self.phase == Phase::Safety || self.calm.is_running()
     }
 
-    /// Whether the cluster has healed, and all claims are to end.
+    /// Whether all claims must now end: the cluster has healed, and no calm stretch is running.
     fn are_claims_ending(&self) -> bool {
         matches!(self.phase, Phase::Liveness(_)) && !self.calm.is_running()
     }
@@ -200,7 +201,7 @@ impl World {
 
     /// Whether a client's output belongs to a recipe. If so, the recipe gets it as its next input.
     pub(super) fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
-        let (number, input) = match output {
+        let (id, input) = match output {
             ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER_ID => {
                 let request = OperationId(operation.0 % ID_RANGE_SIZE);
                 (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
@@ -214,8 +215,8 @@ impl World {
             }
             _ => return false,
         };
-        if number % ID_RANGE_SIZE != WRITE_ID {
-            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(number - number % ID_RANGE_SIZE, input));
+        if id % ID_RANGE_SIZE != WRITE_ID {
+            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id - id % ID_RANGE_SIZE, input));
         }
         true
     }
@@ -223,7 +224,7 @@ impl World {
     /// Processes an event for a recipe. Returns the inputs for the client.
     pub(super) fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
         let (id, input) = match step {
-            // The step was scheduled in an earlier phase.
+            // This `Begin` was scheduled in an earlier phase.
             ClaimStep::Begin if !self.are_claims_contested() || self.recipes(client_id).claim.is_some() => {
                 return Vec::new();
             }
@@ -311,17 +312,18 @@ impl World {
     fn submit_for_recipe(
         &mut self,
         client_id: u8,
-        number: u64,
+        operation_id: u64,
         execution_mode: ExecutionMode,
         payload: Bytes,
-        due: Time,
+        recipe_deadline: Time,
     ) -> Option<ClientInput> {
-        let (operation, rng_key) = (OperationId(number), [u64::from(client_id), number, 0, 0, 0]);
+        let (operation, rng_key) = (OperationId(operation_id), [u64::from(client_id), operation_id, 0, 0, 0]);
         let has_faults = self.scenario.workload.claim_faults && self.phase == Phase::Safety;
         let deadline = match has_faults.then(|| self.choose.between(0, 7, Stream::Claim, &rng_key)) {
             Some(0) => {
                 let longest = self.scenario.client_network.delay.1.times(2);
-                due.min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]))
+                recipe_deadline
+                    .min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]))
             }
             Some(1 | 2) if is_proclamation(&payload) => {
                 let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Full { limit: 0 }) };
@@ -336,7 +338,7 @@ impl World {
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
-            _ => due,
+            _ => recipe_deadline,
         };
         let is_urgent = iosdb_store::is_refresh(&payload);
         Some(ClientInput::Submit {
@@ -395,7 +397,7 @@ impl World {
     fn on_held(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
         let (kind, should_compact) = (workload.claim, workload.claim_faults);
-        let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
+        let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(client_id, holding) {
             self.outcome.marks.record_variant(&kind);
@@ -406,7 +408,7 @@ impl World {
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
             let choose = self.choose;
             let time_during_hold = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
-            if let Some(fence) = guard.clone() {
+            if let Some(fence) = exclusive_fence.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
                 self.schedule_claim_step(
                     client_id,
@@ -426,7 +428,7 @@ impl World {
                 }
             }
         }
-        if let Some(fence) = guard {
+        if let Some(fence) = exclusive_fence {
             self.schedule_claim_step(client_id, Span::millis(1), ClaimStep::Write(fence));
         }
     }
@@ -435,7 +437,7 @@ impl World {
     fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // A claim stops trying to revoke its lease one TTL after it has ended.
+        // A claim that has ended tries to revoke its lease for at most one TTL.
         let is_revoked =
             is_answer && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {

@@ -70,9 +70,9 @@ fn key_exists_until_the_holders_deadline() {
 
 #[test]
 fn key_is_gone_after_an_acknowledged_release() {
-    let released = |last| {
+    let released = |last_value| {
         violated(ClaimKind::Lock, |world| {
-            [Some(""), last].into_iter().for_each(|value| change(world, b"lock/5", 5, value));
+            [Some(""), last_value].into_iter().for_each(|value| change(world, b"lock/5", 5, value));
             world.check_released(0, &fence(5));
         })
     };

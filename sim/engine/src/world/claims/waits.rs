@@ -54,7 +54,7 @@ impl RequestLog {
     }
 
     /// The number of requests that have ended; `None` while a request other than a refresh is pending.
-    fn idle_after(&self) -> Option<u64> {
+    fn attempts_ended_if_idle(&self) -> Option<u64> {
         self.pending.is_empty().then_some(self.attempts_ended)
     }
 }
@@ -86,10 +86,11 @@ impl World {
         let permits = self.scenario.workload.claim.permits();
         let claim = client.recipes.waiting_claim().and_then(|SimClaim { running, id, .. }| {
             let is_its_turn = self.claim_log.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
-            is_its_turn.then_some(RecipeWait::Claim { id: *id, attempts_ended: running.requests.idle_after()? })
+            is_its_turn
+                .then_some(RecipeWait::Claim { id: *id, attempts_ended: running.requests.attempts_ended_if_idle()? })
         });
         let observer = client.recipes.observer.as_ref().filter(|_| self.claim_log.is_stale_observer(client.id));
-        let attempts_ended = observer.and_then(|running| running.requests.idle_after());
+        let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());
         claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }))
     }
 }

@@ -41,8 +41,8 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Makes all earlier writes durable. A write whose sync has failed stays unsynced, unless `writes`
-    /// overlaps it.
+    /// Makes the cached writes durable, before the caller stores the new `writes`. A cached write whose sync has failed
+    /// stays unsynced, unless one of `writes` overlaps it.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;
@@ -85,9 +85,9 @@ impl File {
             DirEntry::Durable => return,
             DirEntry::Created { nth, incarnation } | DirEntry::Removed { nth, incarnation } => (nth, incarnation),
         };
-        let effect = effect(UnsyncedWrite { nth, incarnation, file: self.id, offset: u64::MAX });
+        let entry_effect = effect(UnsyncedWrite { nth, incarnation, file: self.id, offset: u64::MAX });
         match self.entry {
-            DirEntry::Created { .. } => match effect {
+            DirEntry::Created { .. } => match entry_effect {
                 Persistence::Lost => {
                     crash_damage.directory_entries += 1;
                     return;
@@ -97,7 +97,8 @@ impl File {
                 Persistence::Torn(bits) => self.truncate(bits % (self.size + 1)),
                 Persistence::Kept => {}
             },
-            _ if effect == Persistence::Lost => crash_damage.directory_entries += 1,
+            // The removal is lost, so the file comes back.
+            _ if entry_effect == Persistence::Lost => crash_damage.directory_entries += 1,
             _ => return,
         }
         self.entry = DirEntry::Durable;
@@ -111,13 +112,13 @@ impl File {
         }
         let end = offset + bytes.len() as u64;
         let mut at = offset;
-        let mut position = 1;
+        let mut nth_sector = 1;
         while at < end {
             let next = ((at / SECTOR + 1) * SECTOR).min(end);
-            if bits >> (position % 63 + 1) & 1 == 1 {
+            if bits >> (nth_sector % 63 + 1) & 1 == 1 {
                 self.store(at, bytes.slice((at - offset) as usize..(next - offset) as usize));
             }
-            (at, position) = (next, position + 1);
+            (at, nth_sector) = (next, nth_sector + 1);
         }
     }
 

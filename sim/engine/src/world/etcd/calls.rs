@@ -26,7 +26,7 @@ use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
-const END: &str = "the call has ended";
+const CALL_ENDED: &str = "the call has ended";
 /// The errors which guarantee that a write never takes effect. Any call may fail with one of them.
 const REFUSALS: [&str; 6] = [
     "etcdserver: no leader",
@@ -85,7 +85,7 @@ pub(super) struct Context {
     pub executed: i64,
     /// The store was compacted at least up to this revision.
     pub compacted: i64,
-    /// The call's number in the trace; `None` for a workload operation, which has its own number.
+    /// The call's number in the trace; `None` for a workload operation, which is traced under the operation's number.
     pub number: Option<u32>,
 }
 
@@ -100,7 +100,7 @@ impl Context {
 pub(super) struct Method {
     pub path: &'static str,
     pub oracle: Oracle,
-    /// Whether the call has several replies. Its check also sees the end of the stream, as a failure.
+    /// Whether the call has several replies. If so, its check also sees the end of the stream, as a failure.
     pub is_stream: bool,
     pub timeout: Timeout,
     /// The position in the history, if the call is a workload operation.
@@ -112,7 +112,7 @@ pub(super) enum Timeout {
     /// The scenario's `client_deadline`.
     Usual,
     After(Span),
-    /// A unary call without a timeout must end in the liveness phase.
+    /// No timeout. A unary call must then end in the liveness phase at the latest.
     Never,
 }
 
@@ -270,7 +270,8 @@ impl World {
             let (connection, grpc) = self.etcd_client(client).grpc.as_mut().expect("it was just opened");
             match grpc.open(path, headers) {
                 Ok(Some(stream)) => return (*connection, stream),
-                // This connection accepts no more calls. The loop ends, because a new one accepts at least one call.
+                // This connection accepts no more calls. The loop terminates, because a new connection accepts at
+                // least one call.
                 Ok(None) | Err(_) => self.disconnect_etcd_client(client),
             }
         }
@@ -305,16 +306,17 @@ impl World {
         }
         self.resume_watches(client);
         let mut should_disconnect = !self.receive_grpc(client);
-        let mut position = 0;
-        while position < self.etcd_client(client).calls.len() {
-            let Some(reply) = self.poll_call(client, position) else {
-                position += 1;
+        let mut call_index = 0;
+        while call_index < self.etcd_client(client).calls.len() {
+            let Some(reply) = self.poll_call(client, call_index) else {
+                call_index += 1;
                 continue;
             };
             // Like a load balancer, the client may reconnect after a member has been unavailable.
-            let is_unavailable = matches!(&reply, Err(Failure::Refused(text) | Failure::Unknown(text)) if text != END);
+            let is_unavailable =
+                matches!(&reply, Err(Failure::Refused(text) | Failure::Unknown(text)) if text != CALL_ENDED);
             should_disconnect |= is_unavailable && (self.phase != Phase::Safety || self.now().0.is_multiple_of(2));
-            self.handle_reply(client, position, reply);
+            self.handle_reply(client, call_index, reply);
         }
         if should_disconnect {
             self.disconnect_etcd_client(client);
@@ -343,8 +345,8 @@ impl World {
     }
 
     /// The next reply of a call, or its failure.
-    fn poll_call(&mut self, client: u8, position: usize) -> Option<Result<Bytes, Failure>> {
-        let call = &mut self.etcd.clients[usize::from(client)].calls[position];
+    fn poll_call(&mut self, client: u8, call_index: usize) -> Option<Result<Bytes, Failure>> {
+        let call = &mut self.etcd.clients[usize::from(client)].calls[call_index];
         let reply = match &mut call.transport {
             Transport::Grpc(stream) => stream.poll_encoded(),
             Transport::Json { connection } if self.etcd.connections[*connection].has_ended => {
@@ -356,21 +358,21 @@ impl World {
         };
         match reply {
             Poll::Ready(Ok(Some(message))) => Some(Ok(message)),
-            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::Unknown(END.into()))),
+            Poll::Ready(Ok(None)) if call.method.is_stream => Some(Err(Failure::Unknown(CALL_ENDED.into()))),
             Poll::Ready(Ok(None)) => Some(Err(Failure::Error("the call ends without a reply".into()))),
             Poll::Ready(Err(error)) => Some(Err(Failure::of(error))),
             Poll::Pending if call.deadline.is_none_or(|at| at > self.queue.now()) => None,
             Poll::Pending if call.method.timeout == Timeout::Usual => Some(Err(Failure::Unknown("timeout".into()))),
-            Poll::Pending => Some(Err(Failure::Unknown(END.into()))),
+            Poll::Pending => Some(Err(Failure::Unknown(CALL_ENDED.into()))),
         }
     }
 
     /// Checks a reply or a failure. Removes the call, unless it is a stream that continues.
-    fn handle_reply(&mut self, client: u8, position: usize, reply: Result<Bytes, Failure>) {
-        let call = &self.etcd_client(client).calls[position];
+    fn handle_reply(&mut self, client: u8, call_index: usize, reply: Result<Bytes, Failure>) {
+        let call = &self.etcd_client(client).calls[call_index];
         let (context, oracle, check) = (call.context, call.method.oracle, call.check.clone());
         if reply.is_err() || !call.method.is_stream {
-            let call = self.etcd_client(client).calls.remove(position);
+            let call = self.etcd_client(client).calls.remove(call_index);
             self.drop_call(call);
         }
         if matches!(reply, Ok(_) | Err(Failure::Error(_))) {
@@ -421,8 +423,8 @@ impl World {
         };
         self.close_etcd_connection(connection, true);
         let is_grpc = |call: &Call| matches!(call.transport, Transport::Grpc(_));
-        while let Some(position) = self.etcd_client(client).calls.iter().position(is_grpc) {
-            self.handle_reply(client, position, Err(Failure::Unknown("the connection is closed".into())));
+        while let Some(call_index) = self.etcd_client(client).calls.iter().position(is_grpc) {
+            self.handle_reply(client, call_index, Err(Failure::Unknown("the connection is closed".into())));
         }
         self.wake_etcd_client(client);
     }

@@ -28,7 +28,7 @@ pub(super) struct Connection {
     member_end: MemberEnd,
     /// The segments in flight to the client (index 0) and to the member (index 1). An empty segment ends the stream.
     in_flight: [VecDeque<Bytes>; 2],
-    /// For each direction: whether the sender has closed it, or a segment was lost.
+    /// For each direction: whether it carries no more segments, because the sender has closed it or one was lost.
     is_cut: [bool; 2],
     /// The bytes that the client has not read yet.
     pub received: Vec<u8>,
@@ -203,7 +203,8 @@ impl World {
         }
     }
 
-    /// A machine closes the connections of a dead process, but a machine without power sends nothing.
+    /// Breaks a connection whose member is down. A running machine closes the connections of a dead process, but a
+    /// machine without power sends nothing.
     fn break_member_end(&mut self, connection: usize, is_powered_off: bool) {
         if is_powered_off {
             self.etcd.connections[connection].member_end = MemberEnd::Closed;

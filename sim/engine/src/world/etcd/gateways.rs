@@ -1,7 +1,8 @@
 //! The driver of a member's gateway. It passes inputs, responses and the member's status as `runtime/` does.
 //!
-//! A gateway is created on its first connection, and dies with the member's process. It is a client of its node, so it
-//! is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and it must recover from that.
+//! A gateway is created on its first connection, and dies with the member's process. A gateway is a client of its node,
+//! so it is silent whenever the simulator silences all clients. Its sessions expire meanwhile, and the gateway must
+//! recover from that.
 
 use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{

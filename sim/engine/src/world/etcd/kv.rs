@@ -4,7 +4,8 @@
 //! - If the reply reports a change, it must match the model's reply in the state at R - 1. The store's changes at R
 //!   must be exactly the model's.
 //! - Any other reply must match the model's reply in the state at R.
-//! - That state must include every revision executed before the call began, because the log is executed in order.
+//! - In both cases, the state must include every revision executed before the call began, because the log is executed
+//!   in order.
 
 use super::{
     calls::{Context, Failure, Method, Verdict, brief},
@@ -33,7 +34,9 @@ const FUTURE_REVISION: &str = "required revision is a future revision";
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
     pub random: &'a mut Random,
+    /// The highest revision that any member has executed.
     pub executed: i64,
+    /// The store is compacted at least up to this revision.
     pub compacted: i64,
     value: Bytes,
     lease: i64,
@@ -158,7 +161,7 @@ fn leaves(request: &Request) -> Vec<&Request> {
 }
 
 /// The ranges, puts and deletions that were executed, with their responses.
-fn executed<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a Request, &'a Response)> {
+fn executed_leaves<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a Request, &'a Response)> {
     let (Request::RequestTxn(transaction), Response::ResponseTxn(reply)) = (request, response) else {
         return vec![(request, response)];
     };
@@ -166,8 +169,8 @@ fn executed<'a>(request: &'a Request, response: &'a Response) -> Vec<(&'a Reques
     let pairs = branch
         .iter()
         .zip(&reply.responses)
-        .filter_map(|(one, other)| one.request.as_ref().zip(other.response.as_ref()));
-    pairs.flat_map(|(request, response)| executed(request, response)).collect()
+        .filter_map(|(request_op, response_op)| request_op.request.as_ref().zip(response_op.response.as_ref()));
+    pairs.flat_map(|(request, response)| executed_leaves(request, response)).collect()
 }
 
 fn is_serializable(request: &Request) -> bool {
@@ -246,7 +249,7 @@ impl World {
 
     fn check_kv_reply(&self, context: &Context, request: &Request, revision: i64, response: &Response) -> Verdict {
         let (mut has_written, is_linearizable) = (false, !is_serializable(request));
-        for pair in executed(request, response) {
+        for pair in executed_leaves(request, response) {
             match pair {
                 (Request::RequestRange(RangeRequest { revision: at @ 1.., .. }), _) => {
                     ensure!(*at <= revision, "a read of revision {at} succeeds at revision {revision}");
@@ -285,10 +288,10 @@ impl World {
         Ok(())
     }
 
-    /// An error carries no revision, so it is accepted if its cause existed at any time during the call.
+    /// An error carries no revision, so the check accepts an error whose cause existed at any time during the call.
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
-        let oldest_seen = if is_serializable(request) { 0 } else { context.executed };
-        let read_revision = |requested| if requested > 0 { requested } else { oldest_seen };
+        let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
+        let read_revision = |requested| if requested > 0 { requested } else { oldest_allowed };
         for leaf in leaves(request) {
             match leaf {
                 // Even a read of the current revision can hit a compaction: the gateway reads a range in pages, all at
@@ -299,7 +302,7 @@ impl World {
                     self.outcome.marks.insert(Mark::EtcdReadCompacted);
                     return Ok(());
                 }
-                Request::RequestRange(range) if failure.is(FUTURE_REVISION) && range.revision > oldest_seen => {
+                Request::RequestRange(range) if failure.is(FUTURE_REVISION) && range.revision > oldest_allowed => {
                     return Ok(());
                 }
                 Request::RequestPut(put) if failure.is("requested lease not found") && put.lease != 0 => {

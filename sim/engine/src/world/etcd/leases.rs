@@ -57,7 +57,7 @@ pub(super) struct Lease {
     is_revocation_sent: bool,
     /// When a client learned that the lease does not exist any more.
     ended_at: Option<Time>,
-    /// The key that won the lock or election with this lease. Cleared when its client sends a release.
+    /// The key that won the lock or election with this lease. Cleared when the lease's client sends a release.
     held: Option<LeaderKey>,
 }
 
@@ -65,11 +65,13 @@ pub(super) struct Lease {
 pub(super) struct LeaseHolder {
     /// The client's latest lease, or 0.
     pub lease: i64,
+    /// Whether the client has already used `lease` for a lock or a campaign.
     has_contended: bool,
     /// The key with which the client last won the lock or election. It may have been deleted since.
     won: Option<LeaderKey>,
 }
 
+/// A unary method whose violations belong to the oracle `lock`.
 fn method(path: &'static str) -> Method {
     Method { oracle: Oracle::Lock, ..Method::unary(path) }
 }
@@ -133,7 +135,7 @@ impl World {
         });
     }
 
-    /// Refreshes the client's lease, and sometimes older ones of any client.
+    /// Refreshes the client's lease, and sometimes up to two more leases of any client.
     fn call_keep_alive(&mut self, client: u8, id: i64, random: &mut Random) {
         let others = self.etcd.leases.keys().copied().filter(|_| random.one_in(8)).take(2);
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
@@ -278,7 +280,7 @@ impl World {
     }
 
     /// Whether the key of `leader` exists at `revision` and still has its original create revision.
-    fn is_leader_at(&self, leader: &LeaderKey, revision: i64) -> bool {
+    fn key_exists_at(&self, leader: &LeaderKey, revision: i64) -> bool {
         self.etcd.revisions.entries(&leader.key, b"", revision).any(|entry| entry.create_revision == leader.rev)
     }
 
@@ -287,7 +289,7 @@ impl World {
         let (key, resign) = (leader.key.clone(), ResignRequest { leader: Some(leader.clone()) });
         let check = move |world: &World, context: &Context, header| {
             let revision = revision_of(header)?;
-            ensure!(!world.is_leader_at(&leader, revision), "{:?} still exists after its release", leader.key);
+            ensure!(!world.key_exists_at(&leader, revision), "{:?} still exists after its release", leader.key);
             context.check_fresh(revision).and_then(|()| world.check_holders())
         };
         if random.one_in(2) {
@@ -313,7 +315,7 @@ impl World {
         let request = ProclaimRequest { leader: Some(leader.clone()), value: value.clone() };
         self.call(client, method("/v3electionpb.Election/Proclaim"), &[request], move |world, _, reply| {
             if reply.as_ref().is_err_and(|failure| failure.is("election: not leader")) {
-                ensure!(!world.is_leader_at(&leader, world.executed_revision()), "the leader cannot proclaim");
+                ensure!(!world.key_exists_at(&leader, world.executed_revision()), "the leader cannot proclaim");
                 return Ok(());
             }
             let ProclaimResponse { header } = or_check_failure!(reply);

@@ -29,6 +29,7 @@ const SIMPLE_METHODS: [&str; 5] = [
     "/grpc.health.v1.Health/List",
 ];
 
+/// Accepts any reply, and any failure that `Failure::check` allows.
 fn accept(_: &mut World, _: &Context, reply: Result<(), Failure>) -> Verdict {
     reply.or_else(|failure| failure.check())
 }
@@ -65,6 +66,7 @@ impl World {
         }
     }
 
+    /// Requests a change of an unknown member, and checks that it is refused.
     fn call_refused(&mut self, client: u8, path: &'static str, request: impl Message + Debug) {
         self.call(client, Method::unary(path), &[request], |_, _, reply| match reply {
             Ok(()) => Err("a member that does not exist is changed".to_owned()),
@@ -79,9 +81,9 @@ impl World {
             let MemberListResponse { header, members } = or_check_failure!(reply);
             let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id);
             let members_at_start = world.scenario.cluster.nodes - world.scenario.cluster.spares;
-            let genesis = 1..=u64::from(members_at_start);
+            let initial_ids = 1..=u64::from(members_at_start);
             let is_unchanged = world.last_epoch().0 == 0;
-            ensure!(!is_unchanged || !linearizable || voters.eq(genesis), "the members are {}", brief(&members));
+            ensure!(!is_unchanged || !linearizable || voters.eq(initial_ids), "the members are {}", brief(&members));
             if linearizable { context.check_fresh(revision_of(header)?) } else { Ok(()) }
         });
     }
@@ -102,8 +104,8 @@ impl World {
         self.call(client, Method::unary("/etcdserverpb.Maintenance/Status"), &[()], |world, _, reply| {
             let status: StatusResponse = or_check_failure!(reply);
             let reports_no_leader = status.errors.iter().any(|error| error.ends_with("no leader"));
-            let is_member = status.leader <= u64::from(world.scenario.cluster.nodes);
-            ensure!(is_member && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
+            let is_valid_leader = status.leader <= u64::from(world.scenario.cluster.nodes);
+            ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
             Ok(())
         });
     }
@@ -139,7 +141,7 @@ impl World {
         });
     }
 
-    /// All members have the same hash for a revision, at all times.
+    /// Checks that all members report the same hash for a revision, at all times.
     fn check_hash(&mut self, revision: i64, hash: u32) -> Verdict {
         let first = *self.etcd.hashes.entry(revision).or_insert(hash);
         ensure!(hash == first, "revision {revision} has the hashes {first} and {hash}");

@@ -1,8 +1,8 @@
 //! Clients that speak etcd's protocol, and the real gateway on each member.
 //!
 //! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. An etcd client is a part of a
-//! simulated client, so the two share pauses, crashes and links. Its workload operations go into the same
-//! history as those of native clients. All its other calls write only keys under `etcd/`.
+//! simulated client, so the two share pauses, crashes and links. An etcd client's workload operations go into
+//! the same history as those of native clients. All its other calls write only keys under `etcd/`.
 //!
 //! Each reply names a revision, and the simulator records the store at every revision. So a reply is checked at once.
 //! Its contents must match a naive model of etcd at that revision. Unless the call allows a stale reply, the revision
@@ -41,8 +41,8 @@ use iosdb_core::{NodeId, Span, Time};
 use std::collections::BTreeMap;
 
 /// The additional time that etcd clients get in the liveness phase. The gateway's timeouts do not depend on the
-/// scenario. A call can take 7 s to fail if it uses a session or a leader from before the cluster healed. After the
-/// last crash, the same can happen to its retry.
+/// scenario. A call can take 7 s to fail if it uses a session or a leader from before the cluster healed. The call's
+/// retry can take as long again, because one more member crashes in that phase.
 const RECOVERY_TIME: Span = Span::secs(30);
 
 /// Whether this key is reserved for the etcd calls that are not recorded in the history.
@@ -57,7 +57,7 @@ pub(super) struct Etcd {
     connections: Vec<connections::Connection>,
     clients: Vec<calls::EtcdClient>,
     revisions: model::Revisions,
-    /// The highest compaction revision that any gateway has seen at its member.
+    /// The highest revision up to which any gateway has seen its member's store compacted.
     compacted: i64,
     /// When each gateway last saw its member without a leader.
     leaderless_at: BTreeMap<NodeId, Time>,
@@ -145,7 +145,8 @@ impl World {
         }
     }
 
-    /// Ends all etcd clients, and silences the gateways. The calm stretch times failovers with native clients only.
+    /// Ends all etcd clients, and silences the gateways, because the calm stretch (`calm.rs`) measures failovers with
+    /// native clients only.
     pub(super) fn end_etcd_clients(&mut self) {
         for mut client in std::mem::take(&mut self.etcd.clients) {
             client.timer.cancel(&mut self.queue);
@@ -188,9 +189,9 @@ impl World {
             Activity::Watches => workload.watch_requests,
             Activity::Leases => workload.lease_calls,
         };
-        let share = total.div_ceil(self.etcd.clients.len() as u32);
-        if number <= share {
-            let mean = self.scenario.run.0 / u64::from(share);
+        let actions_per_client = total.div_ceil(self.etcd.clients.len() as u32);
+        if number <= actions_per_client {
+            let mean = self.scenario.run.0 / u64::from(actions_per_client);
             let rng_key = [u64::from(client), activity as u64, u64::from(number)];
             let pause = self.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
             self.schedule_after(Some(Span(pause)), Scheduled::Etcd(EtcdStep::Action { client, activity, number }));
@@ -241,7 +242,7 @@ macro_rules! ensure {
 }
 use ensure;
 
-/// Unwraps the reply of a call. If the call failed, returns the verdict of `Failure::check` from the enclosing check.
+/// Unwraps the reply of a call. If the call failed, the enclosing function returns the verdict of `Failure::check`.
 macro_rules! or_check_failure {
     ($reply:expr) => {
         match $reply {

@@ -22,11 +22,11 @@ use std::{cmp::Ordering, collections::BTreeMap};
 pub(super) struct Revisions {
     /// In the order of execution, each with the previous entry of its key.
     events: Vec<Event>,
-    /// For each key, the positions of its events.
+    /// For each key, the positions of its events in `events`.
     positions: BTreeMap<Bytes, Vec<usize>>,
 }
 
-/// The entry that an event writes. For a deletion, it has only the key and the revision.
+/// The entry that an event writes. For a deletion, the entry has only the key and the revision.
 pub(super) fn entry_of(event: &Event) -> &KeyValue {
     event.kv.as_ref().expect("an event has an entry")
 }
@@ -88,7 +88,7 @@ pub(super) struct Execution<'a> {
     revisions: &'a Revisions,
     /// The revision before the request.
     base: i64,
-    /// The new entries; `None` for a deletion.
+    /// The entries that the request has written so far, by key; `None` for a deletion.
     pub writes: BTreeMap<Bytes, Option<KeyValue>>,
 }
 
@@ -181,8 +181,8 @@ impl<'a> Execution<'a> {
         Some(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
     }
 
-    /// Every compare, even in a nested transaction, sees the state before the request. If the range is empty, a compare
-    /// of the value fails, and all other fields count as 0.
+    /// Every compare, even in a nested transaction, sees the state before the request. If the range has no entries, a
+    /// compare of the value fails, and a compare of any other field takes that field as 0.
     fn holds(&self, compare: &Compare) -> bool {
         let target = compare.target_union.as_ref().expect("simulated clients give an operand");
         let holds_for = |entry: &KeyValue| {

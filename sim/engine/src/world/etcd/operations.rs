@@ -24,10 +24,10 @@ use iosdb_gateway::messages::{
 };
 
 /// The timeout of an operation in the liveness phase. It exceeds the gateway's own timeout.
-const FINAL_TIMEOUT: Span = Span::secs(8);
+const LIVENESS_PHASE_TIMEOUT: Span = Span::secs(8);
 
-/// The `user-agent` header for the operation at this position in the history. The gateway passes it on to the node, so
-/// the simulator can match each write to its session and sequence number.
+/// The `user-agent` header for the operation at this position in the history. The gateway passes the header on to the
+/// node, so the simulator can match each write to its session and sequence number.
 pub(super) fn agent_of_position(position: usize) -> String {
     format!("operation/{position}")
 }
@@ -54,8 +54,8 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
             Request::RequestRange(RangeRequest { range_end: "\0".into(), count_only: true, ..get(&"\0".into()) })
         }
         Verb::List { prefix, limit: limit @ 1.., from, keys_only } => {
-            let (last, start) = prefix.0.split_last()?;
-            let range_end = Bytes::from([start, &[last.checked_add(1)?]].concat());
+            let (last_byte, leading_bytes) = prefix.0.split_last()?;
+            let range_end = Bytes::from([leading_bytes, &[last_byte.checked_add(1)?]].concat());
             let (limit, keys_only) = (i64::from(*limit), *keys_only);
             Request::RequestRange(RangeRequest { range_end, limit, keys_only, ..get(prefix.max(from)) })
         }
@@ -76,14 +76,14 @@ fn request_of(verb: &Verb, serializable: bool) -> Option<Request> {
     })
 }
 
-/// Returns `None` if the response has the wrong type.
+/// Returns `None` if the response has the wrong type. `revision` has already been converted by `change_count`.
 fn answer_of(verb: &Verb, revision: u64, response: &Response) -> Option<Answer> {
-    let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
+    let changes_at = |revision: i64| change_count(Revision(revision.cast_unsigned()));
     let metadata = |entry: &KeyValue| {
         let version = entry.version.cast_unsigned();
-        Some(Metadata { created: count(entry.create_revision), modified: count(entry.mod_revision), version })
+        Some(Metadata { created: changes_at(entry.create_revision), modified: changes_at(entry.mod_revision), version })
     };
-    let modified = |entries: &[KeyValue]| entries.first().map(|entry| count(entry.mod_revision));
+    let modified = |entries: &[KeyValue]| entries.first().map(|entry| changes_at(entry.mod_revision));
     Some(match (verb, response) {
         (Verb::Get { .. }, Response::ResponseRange(range)) => range.kvs.first().map_or(Answer::Missing, |entry| {
             Answer::Value { value: Data(entry.value.clone()), metadata: metadata(entry) }
@@ -129,7 +129,7 @@ impl World {
         let timeout = match origin {
             _ if usize::from(client) >= self.etcd.clients.len() => return false,
             Origin::Plan | Origin::Workload => Timeout::Usual,
-            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(FINAL_TIMEOUT),
+            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(LIVENESS_PHASE_TIMEOUT),
             _ => return false,
         };
         let operation = &self.history.operations()[position];

@@ -1,10 +1,10 @@
 //! The watch stream of an etcd client, and the check of every response on it.
 //!
 //! The client behaves like etcd's Go client. It remembers for each watch the revision after the last event or progress
-//! notification, and resumes there on a new stream. A response must hold exactly the watch's recorded events from that
-//! revision up to the revision of its last event. This detects reordered, repeated and missing events, and split
-//! revisions. A progress notification must not skip an undelivered event. Nor may its revision go back, because the
-//! client would then get events twice after resuming.
+//! notification, and resumes there on a new stream. A response must hold exactly the recorded events that match the
+//! watch, from the remembered revision up to the revision of the response's last event. This detects reordered,
+//! repeated and missing events, and revisions that are split between responses. A progress notification must not skip
+//! an undelivered event. Nor may its revision go back, because the client would then get events twice after resuming.
 
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
@@ -53,6 +53,7 @@ struct Watch {
     id: Option<i64>,
     /// When the watch was requested, and the highest executed revision at that time.
     requested: (Time, i64),
+    /// Whether the client has asked to cancel the watch.
     is_canceled: bool,
 }
 
@@ -87,11 +88,12 @@ impl Watch {
 }
 
 impl Watches {
-    /// Whether a watch waits for a confirmation, for an event, or for a progress notification that reaches `last`.
+    /// Whether a watch waits for the confirmation of its creation or cancellation, for an event, or for a progress
+    /// notification that reaches the revision `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
-        let is_lagging = |watch: &Watch| watch.id.is_none() || watch.missing(revisions, last).next().is_some();
-        self.watches.iter().any(|watch| watch.is_canceled || awaits_progress(watch) || is_lagging(watch))
+        let awaits_id_or_event = |watch: &Watch| watch.id.is_none() || watch.missing(revisions, last).next().is_some();
+        self.watches.iter().any(|watch| watch.is_canceled || awaits_progress(watch) || awaits_id_or_event(watch))
     }
 }
 
@@ -191,8 +193,11 @@ impl World {
 
     fn check_watch_response(&mut self, context: &Context, mut response: WatchResponse) -> Verdict {
         let (revision, id) = (revision_of(response.header)?, response.watch_id);
-        if let Some((other, events)) = self.etcd_client(context.client).watches.fragments.take() {
-            ensure!(id == other && !response.events.is_empty(), "another response interrupts the fragments of a watch");
+        if let Some((fragments_id, events)) = self.etcd_client(context.client).watches.fragments.take() {
+            ensure!(
+                id == fragments_id && !response.events.is_empty(),
+                "another response interrupts the fragments of a watch"
+            );
             response.events.splice(..0, events);
         }
         if response.created {
@@ -221,12 +226,12 @@ impl World {
             state.fragments = Some((id, response.events));
             return Ok(());
         }
-        let Some(last) = response.events.last() else {
+        let Some(last_event) = response.events.last() else {
             ensure!(watch.request.progress_notify, "a watch gets a notification that it has not asked for");
             self.outcome.marks.insert(Mark::EtcdWatchProgress);
             return watch.advance(revisions, &[], revision);
         };
-        let last = entry_of(last).mod_revision;
+        let last = entry_of(last_event).mod_revision;
         ensure!(last <= revision, "a response of revision {revision} has an event of revision {last}");
         self.outcome.counters.add(Counter::EtcdEvents, response.events.len() as u64);
         watch.advance(revisions, &response.events, last)

@@ -14,7 +14,8 @@ fn configuration(quorum: QuorumSpec) -> Configuration {
     Configuration::new(ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() }).unwrap()
 }
 
-/// A fault budget in which every disk is formatted, and holds an accepted no-op at index 1 with its id slot.
+/// A fault budget in which every disk is formatted, and holds an accepted no-op at index 1 with its id slot. `core`
+/// lists the stable members; if it is empty, all members are stable.
 fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     let configuration = configuration(quorum.clone());
     let mut budget = FaultBudget::default();
@@ -77,9 +78,9 @@ fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) ->
 
 #[test]
 fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
-    for (changes, expected) in [(false, "done"), (true, "forbidden")] {
+    for (may_reconfigure, expected) in [(false, "done"), (true, "forbidden")] {
         let mut budget = budget(QuorumSpec::AllIn, &[]);
-        if changes {
+        if may_reconfigure {
             budget.configurations.push(configuration(QuorumSpec::Majority));
             budget.may_reconfigure = true;
         }
@@ -90,12 +91,12 @@ fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
 #[test]
 fn stable_members_keep_a_clean_phase1_quorum() {
     use {Damage::Bit, QuorumSpec::*, RotPart::Body};
-    for (quorum, core, allowed) in
+    for (quorum, core, allowed_rots) in
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
     {
         let mut budget = budget(quorum.clone(), core);
         let done = (0..3).filter(|node| try_rot(&mut budget, *node, Body, Bit) == "done").count();
-        assert_eq!(done, allowed, "{quorum} with core {core:?}");
+        assert_eq!(done, allowed_rots, "{quorum} with core {core:?}");
     }
 }
 
@@ -128,7 +129,7 @@ fn body_rot_and_zeroed_slot_exclude_each_other() {
 }
 
 #[test]
-fn unreadable_sector_is_forbidden_in_file_with_slotless_record() {
+fn no_sector_becomes_unreadable_in_a_file_with_a_missing_or_blank_slot() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
@@ -152,7 +153,7 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
 }
 
-/// The recovery result of n0 on an empty disk, with or without a loss.
+/// The recovery result of n0 on a newly formatted disk. If `loss` is set, it reports unidentified lost records.
 fn recovered_state(loss: bool) -> Recovered {
     let mut disk = crate::world::disk::SimDisk::default();
     let configuration = configuration(QuorumSpec::Majority);

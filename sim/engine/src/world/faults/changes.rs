@@ -37,7 +37,7 @@ impl Fault for Reconfigure {
 }
 
 impl World {
-    /// The epoch of the last committed change, which is also the number of changes so far.
+    /// The epoch of the last committed change. It equals the count of committed changes so far.
     pub(in crate::world) fn last_epoch(&self) -> Epoch {
         self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
     }
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Requests the configuration change for `edit`, if one is needed. Half of the requests go to a random member,
-    /// which forwards them to the leader.
+    /// which forwards them to the leader. The others go to the member that reported `roster`.
     pub(super) fn request_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];

@@ -82,14 +82,14 @@ impl Fault for FillDisk {
 }
 
 impl World {
-    /// Makes the disk block writes, or accept them again, and notifies the node.
+    /// Blocks or unblocks writes to the disk, and notifies the node.
     pub(in crate::world) fn block_disk(&mut self, id: NodeId, blocked: bool) {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.is_disk_blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // If the node is paused, defer the notification. In the event queue it could overtake older, deferred
-            // notifications if the pause ended at this instant.
+            // If the node is paused, defer the notification. If it went into the event queue instead, and the pause
+            // ended at this instant, it could overtake older, deferred notifications.
             if process.paused {
                 process.deferred.push(event);
             } else {

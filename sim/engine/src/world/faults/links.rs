@@ -50,6 +50,7 @@ impl World {
         existed
     }
 
+    /// Replaces each endpoint of these links with its number in the network.
     fn numbered_links(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
         links
             .iter()
@@ -81,9 +82,10 @@ impl Fault for Partition {
 
 impl Fault for Isolate {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        let (node, ends) = (occurrence.node().0, world.processes.len() as u8 + world.scenario.cluster.clients);
-        let others = (0..ends).filter(|end| *end != node);
-        world.block(occurrence, Counter::Partitions, others.flat_map(|end| [(node, end), (end, node)]).collect())
+        let (node, endpoint_count) =
+            (occurrence.node().0, world.processes.len() as u8 + world.scenario.cluster.clients);
+        let others = (0..endpoint_count).filter(|other| *other != node);
+        world.block(occurrence, Counter::Partitions, others.flat_map(|other| [(node, other), (other, node)]).collect())
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {

@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::{NodeId, Span};
 
-/// The number of keys that a load writes.
+/// The number of distinct keys that a `Load` fault writes.
 const KEY_COUNT: u32 = 4;
 
 impl Fault for Load {
@@ -20,7 +20,7 @@ impl Fault for Load {
         if world.subject.is_some() {
             return false;
         }
-        let (Writes { writes, value: bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
+        let (Writes { writes, value: value_bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
         if nth == 0 {
             world.outcome.counters.count(Counter::Loads);
             world.observe_load(self.writes);
@@ -32,7 +32,7 @@ impl Fault for Load {
         let other_clients = u32::from(world.scenario.cluster.clients) - 1;
         let client = nth.checked_rem(other_clients).map_or(0, |other| other as u8 + 1);
         let mut value = format!("{line}:{nth}").into_bytes();
-        value.resize(value.len().max(bytes as usize), b'.');
+        value.resize(value.len().max(value_bytes as usize), b'.');
         let put = Verb::Put(format!("big{}", nth % KEY_COUNT).into_bytes(), value);
         world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
         true
@@ -53,6 +53,7 @@ impl Fault for Throttle {
 }
 
 impl World {
+    /// Limits a node's disk or links to `rate` bytes per second. A rate of 0 ends the throttle.
     fn set_rate_limit(&mut self, node: NodeId, what: Component, rate: u64) {
         let impairment = &mut self.processes[usize::from(node.0)].impairment;
         let (limit, part) = match what {

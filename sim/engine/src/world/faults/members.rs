@@ -17,7 +17,8 @@ use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span
 const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
-    /// Replaces the disk, if rule 4 of the fault budget allows it.
+    /// Replaces the disk, if rule 4 of the fault budget allows it. Once the new disk has joined, each later occurrence
+    /// asks the leader to make it a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
@@ -60,11 +61,12 @@ impl World {
             }
         }
         if wanted.intersection(members).is_empty() {
-            // All current members are leaving, so the leader has nobody to hand over to yet. Remove it in a later step.
+            // All current members are leaving, so the leader has nobody to hand over to yet. The leader is removed in
+            // a later step.
             remove.remove(roster.node);
         }
-        let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
-        let settings = needs_quorum.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
+        let needs_new_quorum_spec = roster.in_force.draft.quorum.describes_members() && wanted != members;
+        let settings = needs_new_quorum_spec.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
         self.request_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
@@ -81,10 +83,11 @@ impl World {
         process.disk.wipe();
         (process.copied_in, process.disk_version, process.is_spare) = (None, DiskVersion::Current, false);
         let word = |half| self.choose.u64(Stream::DiskNonce, &[u64::from(id.0), half, u64::from(process.incarnation)]);
-        let random = u128::from(word(0)) << 64 | u128::from(word(1));
+        let nonce_bits = u128::from(word(0)) << 64 | u128::from(word(1));
         self.budget.record_join(id);
         let configuration = &self.config.as_ref().expect("set before any node starts").configuration;
-        let actions = journal::format_to_join(id, random, configuration, bootstrapped).expect("it is the same cluster");
+        let actions =
+            journal::format_to_join(id, nonce_bits, configuration, bootstrapped).expect("it is the same cluster");
         for action in actions {
             self.budget.record_durable(id, &action);
             self.processes[usize::from(id.0)].disk.apply_now(action);

@@ -42,7 +42,8 @@ pub(crate) trait Fault: fmt::Debug {
 pub struct Occurrence {
     /// The position of the fault's line in the plan.
     pub line: usize,
-    /// The member that the fault applies to, and its incarnation at that moment; `None` if the fault has no target.
+    /// The member that the fault applies to, and its incarnation when this occurrence began; `None` if the fault has no
+    /// target.
     target: Option<(NodeId, IncarnationNumber)>,
     /// How many times the fault has begun before.
     pub nth: u32,
@@ -103,7 +104,8 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
 }
 
 impl World {
-    /// Executes a line of the plan, unless the safety phase is over. `it` is the member whose event triggered the line.
+    /// Executes a line of the plan, unless the safety phase is over. The parameter `it` is the member whose event
+    /// triggered the line.
     pub(super) fn run_plan_line(&mut self, line: usize, it: Option<NodeId>) {
         if self.phase != Phase::Safety {
             return;
@@ -174,6 +176,7 @@ impl World {
         }
     }
 
+    /// Tells the oracle `availability` that the fault's target, if any, is disturbed now.
     fn disturb_target(&mut self, occurrence: Occurrence) {
         if let Some((node, _)) = occurrence.target {
             self.availability.disturb(node, self.queue.now());

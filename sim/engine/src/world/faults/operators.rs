@@ -73,7 +73,7 @@ impl World {
     /// the operator's reads are invalid, so a read result is a violation.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
-            // A service other than the store might accept this payload.
+            // A service other than the store might accept the payload of the operator's read.
             ClientResponse::Read { .. } if self.subject.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
@@ -92,7 +92,8 @@ impl World {
         self.outcome.marks.insert(mark);
     }
 
-    /// Builds duplicates of the first and the last answered write. They must get the same answer again, or be refused.
+    /// Builds duplicates of the first and the last answered write. Each must get the answer of its original, or be
+    /// refused.
     fn duplicate_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
         let answered =

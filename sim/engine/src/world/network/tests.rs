@@ -92,7 +92,7 @@ fn block_can_be_toggled_until_removed() {
 }
 
 #[test]
-fn messages_without_priority_are_delayed_and_priorities_change() {
+fn low_priority_links_are_delayed_and_priorities_change() {
     let mut scenario = scenario();
     scenario.network.delay = (Span::millis(1), Span::millis(1));
     let delays = |scenario: &Scenario, rankings: usize| {
@@ -132,7 +132,7 @@ fn queue_limit_applies_only_in_the_safety_phase() {
 }
 
 #[test]
-fn the_first_matching_override_decides_and_counts_its_matches() {
+fn each_override_counts_its_matches_and_the_first_that_applies_decides() {
     let mut scenario = scenario();
     let rule = |nth, effect| Override::Message {
         from: Some(Endpoint::Node(NodeId(0))),

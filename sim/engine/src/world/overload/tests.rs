@@ -30,12 +30,12 @@ fn advance_idle(world: &mut World, timeouts: u64, mut before_sample: impl FnMut(
     }
 }
 
-/// A proposal of one fixed request. Different values of `time` give different batches.
-fn accept(time: u64) -> PeerMessage {
+/// A proposal of one fixed request. Different values of `stamp_time` give different batches.
+fn accept(stamp_time: u64) -> PeerMessage {
     let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Request { session, sequence: Sequence(9), acked: Sequence(0), payload });
-    let batch = batch.finish(Stamp::without_leader(Time(time)));
+    let batch = batch.finish(Stamp::without_leader(Time(stamp_time)));
     PeerMessage::Accept { view: View::ZERO, index: Index(9), batch, commit_index: Index::ZERO, coordinator: N0 }
 }
 
@@ -52,7 +52,7 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
 }
 
 #[test]
-fn overload_must_use_half_of_the_bottleneck() {
+fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
     // The link moves 12,500 bytes between two samples.
     for (goodput_bytes, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
         let mut world = loaded();

@@ -5,7 +5,7 @@ use crate::world::scheduled::Scheduled;
 
 /// Runs a healthy cluster. After the first two seconds, discards the scheduled items that `is_lost` selects. The oracle
 /// does not learn of these losses, so they look like lost wake-ups. Returns the text of the violation.
-fn violation(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<String> {
+fn violation_text(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<String> {
     let text = format!("ios-scenario 1\nseed 5\n{lines}\nrun 8s\nliveness off\n");
     let mut world = World::default();
     world.reset(&text.parse().unwrap());
@@ -26,7 +26,7 @@ fn violation(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Option<Str
 const CLUSTER: &str = "cluster clients=3 heartbeat=10ms election_timeout=100ms client_retry=20s client_deadline=20s";
 const WATCHES: &str = "workload ops=400 keys=2 watches=2 think=10ms..50ms";
 
-fn is_event(_: &World, item: &Scheduled) -> bool {
+fn is_watch_response(_: &World, item: &Scheduled) -> bool {
     matches!(item, Scheduled::Response { response: ClientResponse::Events { .. }, .. })
 }
 
@@ -39,8 +39,8 @@ fn a_client_must_learn_of_what_it_waits_for() {
         ("workload lockers=1 claim=election observers=1", "the election has changed"),
     ] {
         let lines = format!("{CLUSTER}\n{workload}");
-        assert_eq!(violation(&lines, |_, _| false), None);
-        let text = violation(&lines, is_event).expect(workload);
+        assert_eq!(violation_text(&lines, |_, _| false), None);
+        let text = violation_text(&lines, is_watch_response).expect(workload);
         assert!(text.contains(expected), "{text}");
     }
 }
@@ -48,15 +48,15 @@ fn a_client_must_learn_of_what_it_waits_for() {
 #[test]
 fn a_client_on_a_disturbed_path_may_wait() {
     let clog = "at 2s clog n0>c0 n1>c0 n2>c0";
-    assert_eq!(violation(&format!("{CLUSTER}\n{WATCHES}\n{clog}"), |_, _| false), None);
+    assert_eq!(violation_text(&format!("{CLUSTER}\n{WATCHES}\n{clog}"), |_, _| false), None);
 }
 
 #[test]
-fn an_idle_leader_must_end_a_lease() {
+fn an_idle_leader_must_end_an_expired_lease() {
     // The only member gets no further input, not even from its timer.
     let lines = "cluster nodes=1 heartbeat=10ms election_timeout=100ms\nworkload lockers=1 claim=lease lease=1s\n\
                  at 1900ms pause c0\nat 2s c1 get k\nat 3s c1 get k\nat 4s c1 get k\nat 5s c1 get k";
-    assert_eq!(violation(lines, |_, _| false), None);
-    let text = violation(lines, |_, _| true).expect("the lease outlives its time");
+    assert_eq!(violation_text(lines, |_, _| false), None);
+    let text = violation_text(lines, |_, _| true).expect("the lease outlives its time");
     assert!(text.contains("a lease had to expire"), "{text}");
 }
