@@ -39,9 +39,9 @@ const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
 /// is safe, because the limit of a request (2 MiB) has room for this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the line of the largest value
-/// (1.5 MiB) exceeds this limit if nearly all of its bytes are control characters.
-const LINE_BYTES_MAX: u64 = 8 << 20;
+/// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (1.5 MiB) needs
+/// up to 9 MiB.
+const LINE_BYTES_MAX: u64 = 16 << 20;
 
 // ---- Export.
 

@@ -190,6 +190,16 @@ fn export_is_complete_and_imports_into_another_cluster() {
 }
 
 #[test]
+fn largest_value_survives_export_and_import_although_every_byte_is_escaped() {
+    let cluster = start("");
+    assert_success(&ios_with_stdin(&cluster, &["put", "k", "--file", "-"], &vec![1; 3 << 19]));
+    let exported = cluster.ios(&["export"]);
+    cluster.ios(&["delete", "k"]);
+    assert_success(&ios_with_stdin(&cluster, &["import", "-"], exported.as_bytes()));
+    assert!(cluster.ios(&["export"]).contains(&"\\u0001".repeat(3 << 19)));
+}
+
+#[test]
 fn an_invalid_export_is_refused_before_anything_is_written() {
     let cluster = start("");
     cluster.ios(&["txn", "put a 1; put b 2; put c 3"]);
