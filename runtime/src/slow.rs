@@ -67,7 +67,7 @@ impl SlowLog {
         Self { threshold, limiter: LogLimiter::default() }
     }
 
-    /// Logs slow requests that the node reported. The node computed from `started_at` until `now`, and that time counts
+    /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
     /// as their `apply` phase.
     pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &Note) {
         if let Note::Slow { index, requests, ref caller, queue, sync, consensus } = *note {
@@ -78,7 +78,7 @@ impl SlowLog {
         }
     }
 
-    /// Logs a step of the node if it was slow. The node computed from `started_at` until `now`, and every request that
+    /// Logs a step of the node if it was slow. The node was busy from `started_at` until `now`, and every request that
     /// arrived meanwhile had to wait.
     pub(crate) fn log_step(&mut self, started_at: Time, now: Time) {
         let apply = now.since(started_at);

@@ -1,4 +1,4 @@
-//! Overload faults: a burst of large values is written without a bottleneck, over narrow links, or to slow disks.
+//! Three overload faults: a burst of large values alone, with narrow links, or with slow disks.
 
 use crate::{
     claim_rules::BURST_KEY,

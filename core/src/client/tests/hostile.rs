@@ -186,7 +186,7 @@ impl World {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             } else if !self.one_in(10) {
                 self.last_connection_id += 1;
-                // Until the client has a cluster, the test puts a foreign member only at e0, and only if several
+                // Until the client has learned its cluster id, only endpoint 0 may be foreign, and only if several
                 // endpoints were given. A client with a single endpoint would accept any cluster.
                 let may_be_foreign = endpoint == 0 && self.given_endpoints > 1 || self.client.cluster().is_some();
                 let is_foreign = may_be_foreign && self.one_in(6);

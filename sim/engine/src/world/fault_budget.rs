@@ -35,11 +35,11 @@
 //!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
 //!    goes undetected, a disk that has lied never counts as clean under rule 2, and a disk does not rot while it lies.
 //!    A lie lasts for at most one incarnation. It begins after the node has taken part in the bootstrap and its
-//!    incarnation is durable, because the next incarnation must not use the same number (H14). A lie loses no data if
-//!    the node has promised a view of its own since the lie began, because after a loss the node could lead that view
-//!    again.
+//!    incarnation is durable, because the next incarnation must not use the same number (H14). The simulator must not
+//!    drop the data if the node has promised a view of its own since the lie began, because the node could then lead
+//!    that view twice.
 //!
-//! 6. *An old copy is restored only if no peer or every peer would detect it.* A copy taken in the latest incarnation
+//! 6. *An old copy is restored only if all peers would detect it, or none.* A copy taken in the latest incarnation
 //!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
 //!    used. An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would
 //!    count the member's votes, and a peer that notices cannot undo them. Therefore every other running member must
