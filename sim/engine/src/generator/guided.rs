@@ -103,14 +103,16 @@ fn add_to_corpus(corpus: &mut Vec<CorpusEntry>, new: CorpusEntry) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generator::{Profile, draw::Substream, generate};
+    use crate::generator::{draw::Substream, swarm_or_overload};
 
     #[test]
     fn guided_runs_reach_more_states_than_random_runs() {
         let reached = |fresh_plan_percent: u64| -> usize {
             let campaign = |seed| {
                 let mut known = BTreeSet::new();
-                let base = generate(Profile::Swarm, seed);
+                let mut base = swarm_or_overload(&mut Draw::new(seed), seed);
+                // These workloads would use up the campaign's events, and leave few runs to compare.
+                (base.workload.etcd, base.workload.random_clients) = (Default::default(), 0);
                 campaign(&mut Draw::substream(seed, Substream::Guidance), &base, fresh_plan_percent, &mut known);
                 known.len()
             };

@@ -41,7 +41,7 @@ fn events_are_described_in_order() {
     );
     assert_contains_in_order(
         &story,
-        &["n0 is paused", "n0 continues", "n1's disk becomes slower by 3ms.", "n1's disk is as fast as before."],
+        &["n0 is paused", "n0 resumes", "n1's disk becomes slower by 3ms.", "n1's disk is as fast as before."],
     );
     assert_contains_in_order(&story, &["2000.000 ms  The run ends. No property was violated."]);
     assert!(!story.text.contains("What mattered"));

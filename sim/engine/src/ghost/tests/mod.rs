@@ -244,7 +244,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     for (oracle, count) in test.ghost.checks().iter() {
         let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
         let outside_ghost = world_oracles.contains(&oracle)
-            || oracle == Oracle::Wakeup
+            || matches!(oracle, Oracle::Wakeup | Oracle::Etcd)
             || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
             || matches!(oracle, Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Model);
         assert!(count > 0 || outside_ghost, "{oracle} never checked anything");
