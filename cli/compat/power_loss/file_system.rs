@@ -1,4 +1,4 @@
-//! A model of a file system that guarantees nothing but what was synced.
+//! A model of a file system that guarantees only synced data and names.
 //!
 //! Every change belongs to one inode, and only a sync of that inode makes the change durable. Data and length belong to
 //! the file, and a name belongs to its directory. A new file also needs a sync of its own, or the file may be lost even

@@ -90,7 +90,7 @@ oracles! {
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",
-    /// Whoever waits for something that has happened learns of it within one or two election timeouts: a watch, a claim
+    /// A waiting client learns of the event that it awaits within one or two election timeouts: a watch, a claim
     /// whose turn has come, an observer of an election, the users of an expired lease, an operator with a change.
     Wakeup = "wakeup",
     /// After faults have stopped, every operation accepted from a live client finishes.

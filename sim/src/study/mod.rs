@@ -10,7 +10,7 @@
 //! | [`setup`] | the parameters of a run: cluster, mode, conditions, fault |
 //! | [`cluster`], `clients` | the run: real nodes, real clients, simulated time |
 //! | [`wires`] | the network: bandwidth, distance, queues |
-//! | [`meter`] | what is counted during a run, and the figures computed from it |
+//! | [`meter`] | the counters of a run, and the figures computed from them |
 //! | [`findings`] | expected results, and whether they are met |
 //! | [`endurance`] | one long run, divided into tenths |
 //! | [`table`], [`page`], [`plot`] | output as text, CSV and one HTML page |

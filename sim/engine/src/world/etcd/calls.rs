@@ -74,7 +74,7 @@ impl Failure {
     }
 }
 
-/// A call, and what was true when it began.
+/// A call, and the state of the cluster at its start.
 #[derive(Clone, Copy)]
 pub(super) struct Context {
     pub client: u8,
