@@ -30,6 +30,7 @@ extern crate alloc;
 extern crate std;
 
 mod address;
+pub mod audit;
 pub mod backup;
 mod batch;
 mod caller;

@@ -21,7 +21,10 @@
 //!
 //! A send window only delays sending. Safety does not depend on it.
 
-use crate::time::{Span, Time};
+use crate::{
+    audit::{self, AuditResult},
+    time::{Span, Time},
+};
 use alloc::collections::VecDeque;
 
 /// The smallest send window in bytes. It is also added to the size that is derived from the rate, so that
@@ -151,6 +154,10 @@ impl SendWindow {
             self.in_flight -= flight.bytes;
             self.sample(now, flight);
         }
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        audit::compare("bytes in a send window", self.in_flight, self.flights.iter().map(|flight| flight.bytes).sum())
     }
 
     fn sample(&mut self, now: Time, Flight { at, bytes, bytes_ahead, .. }: Flight) {

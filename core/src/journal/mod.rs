@@ -132,6 +132,7 @@ pub use segment::segment_bytes_min;
 pub use snapshot::{BlockRead, READS_MAX, checksum};
 
 use crate::{
+    audit::{self, AuditResult},
     batch::Batch,
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
@@ -692,6 +693,21 @@ impl Journal {
     pub fn backlog(&self) -> usize {
         let unsealed = if self.options.seal == Seal::Eager { self.unsealed_bytes } else { 0 };
         self.staged_bytes + self.round_bytes() + unsealed
+    }
+
+    /// `files` lists the files on the disk.
+    pub(crate) fn audit(&self, files: &[FileId]) -> AuditResult {
+        let staged_bytes = self.staged.iter().map(|record| record.footprint() as usize).sum();
+        audit::compare("staged bytes", self.staged_bytes, staged_bytes)?;
+        audit::compare("appended records", self.appended, self.submitted + self.staged.len() as u64)?;
+        audit::require(self.sealed <= self.synced && self.synced <= self.submitted, "a record has skipped a stage")?;
+        audit::require(!self.is_volatile() || self.staged.is_empty(), "records wait for a disk that is never written")?;
+        // The count is reset when the round that writes the slots has completed.
+        if !self.unsealed.is_empty() || self.round.is_none() {
+            let unsealed_bytes = self.unsealed.iter().map(|header| (header.end() - header.offset) as usize).sum();
+            audit::compare("unsealed bytes", self.unsealed_bytes, unsealed_bytes)?;
+        }
+        self.audit_files(files)
     }
 
     /// Whether persistence is off: nothing is ever written, and everything counts as durable.

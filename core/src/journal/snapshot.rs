@@ -28,6 +28,7 @@
 
 use super::{Identity, Journal, block::BLOCK_BYTES};
 use crate::{
+    audit::{self, AuditResult},
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     message::SnapshotSeal,
@@ -384,6 +385,28 @@ impl Journal {
             out.push(Output::Disk { op, action: DiskAction::Remove { file } });
             self.snapshots.obsolete_ops.push((op, file));
         }
+    }
+
+    /// Checks that every file on the disk is in use, is kept for reuse, or is about to be removed.
+    pub(super) fn audit_files(&self, files: &[FileId]) -> AuditResult {
+        let (snapshots, stored) = (&self.snapshots, &self.identity.stored);
+        let segments = snapshots.segments.iter().map(|(segment, _)| *segment).chain(snapshots.spares.iter().copied());
+        let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
+            .map(FileId::Segment)
+            .chain(stored.snapshot.iter().chain(self.draft()).map(file_of))
+            .chain(snapshots.draft.as_ref().and_then(|draft| draft.replaced_file))
+            .chain(snapshots.to_remove.iter().copied())
+            .chain(snapshots.obsolete_ops.iter().map(|(_, file)| *file))
+            .collect();
+        let is_leaked = |file: &&FileId| match file {
+            FileId::Identity => false,
+            FileId::Segment(segment) if *segment >= stored.newest_segment => false,
+            _ => !known.contains(file),
+        };
+        audit::compare("leaked file", files.iter().find(is_leaked), None)?;
+        audit::require(snapshots.spares.len() <= SPARES_MAX, "too many files are kept for reuse")?;
+        let may_remove = self.ready() && snapshots.obsolete_ops.is_empty() && !snapshots.are_removals_paused;
+        audit::require(!may_remove || snapshots.to_remove.is_empty(), "an obsolete file is not being removed")
     }
 
     // ---- Reading.

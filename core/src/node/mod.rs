@@ -20,13 +20,14 @@ mod snapshots;
 mod watches;
 
 use crate::{
+    audit::{self, AuditResult},
     backup::Origin,
     batch::Batch,
     configuration::Configuration,
     histogram::Latencies,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
-    interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
+    interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
     message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
@@ -488,6 +489,24 @@ impl<S: Service> Node<S> {
     /// Bytes of the commands that wait to be proposed or forwarded.
     pub fn queued_bytes(&self) -> usize {
         self.replica.queued_bytes()
+    }
+
+    /// Computes every counter and table from scratch, and compares it with the stored one: see [`audit`]. A driver
+    /// may audit between any two steps until the node has stopped. `files` lists the files on the node's disk.
+    pub fn audit(&self, files: &[FileId]) -> AuditResult {
+        let mut referenced = (self.replica.waiting_connections())
+            .chain(self.ready_reads.connections())
+            .chain(self.watches.connections())
+            .chain(self.block_requests.iter().map(|request| request.connection))
+            .chain(self.announcements.subscribers.iter().copied());
+        let is_open = referenced.all(|connection| self.connections.contains(&connection));
+        audit::require(is_open, "a closed connection still occupies memory")?;
+        audit::compare("applied index", self.applied, self.machine.applied())?;
+        self.ready_reads.audit()?;
+        self.watches.audit()?;
+        self.replica.audit()?;
+        self.journal.audit(files)?;
+        self.machine.audit(self.snapshotter.is_some())
     }
 
     /// The latencies of client requests since this node opened.

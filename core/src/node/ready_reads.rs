@@ -5,7 +5,11 @@
 //! have changed since the read became ready. The result is still linearizable, because the read was in progress during
 //! those changes.
 
-use crate::{ids::ConnectionId, replica::reads::Read};
+use crate::{
+    audit::{self, AuditResult},
+    ids::ConnectionId,
+    replica::reads::Read,
+};
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
@@ -108,6 +112,23 @@ impl ReadyReads {
         } else if self.slow.contains_key(&connection) {
             self.drained_clients.push_back(connection);
         }
+    }
+
+    pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.queue.iter().map(|read| read.connection).chain(self.slow.keys().chain(&self.drained_clients).copied())
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        let bytes = |reads: &VecDeque<Read>| reads.iter().map(memory_bytes).sum::<usize>();
+        self.slow
+            .values()
+            .try_for_each(|slow| audit::compare("bytes of a slow client", slow.bytes, bytes(&slow.reads)))?;
+        audit::compare(
+            "bytes of deferred reads",
+            self.deferred_bytes,
+            self.slow.values().map(|slow| slow.bytes).sum(),
+        )?;
+        audit::compare("bytes of ready reads", self.queued_bytes, bytes(&self.queue))
     }
 
     /// Drops the read requests of a closed connection.

@@ -20,6 +20,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
+    audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
     caller::Caller,
     ids::{ConnectionId, Incarnation, NodeId},
@@ -552,6 +553,42 @@ impl Backlog {
             });
         }
         [self.urgent, self.ordinary] = queues;
+    }
+
+    /// The connections of the queued commands.
+    pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.urgent.iter().chain(&self.ordinary).filter_map(|queued| queued.request.waiter.connection())
+    }
+
+    /// The lowest send number under which commands are in flight.
+    pub(super) fn oldest_in_flight(&self) -> Option<u64> {
+        self.window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
+    }
+
+    /// `in_flight` has the waiters of the commands that have left the queue and are not finished.
+    pub(super) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
+        let queued = || self.urgent.iter().chain(&self.ordinary);
+        audit::compare("queued bytes", self.bytes(), queued().map(|queued| queued.request.size()).sum())?;
+        let mut quotas = BTreeMap::new();
+        for (owner, size) in queued().filter_map(|queued| Some((queued.quota_owner?, queued.request.size()))) {
+            *quotas.entry(owner).or_default() += size;
+        }
+        audit::compare("urgent bytes by connection", &self.urgent_bytes_by_connection, &quotas)?;
+        let urgent_bytes = self.urgent_sends.iter().map(|(_, bytes)| bytes).sum();
+        audit::compare("urgent bytes in flight", self.urgent_bytes_in_flight, urgent_bytes)?;
+        let (mut writes, mut session_requests) = (BTreeSet::new(), BTreeSet::new());
+        for waiter in queued().map(|queued| &queued.request.waiter).chain(in_flight) {
+            if let Some(write) = waiter.write() {
+                writes.insert(write);
+            } else if let Waiter::Client { connection, request, .. } = *waiter {
+                session_requests.insert((connection, request));
+            }
+        }
+        // A follower may hold two attempts of one write, and forgets the write when the first attempt is finished.
+        let pending_writes = writes.iter().filter(|write| self.has(**write)).count();
+        audit::compare("pending writes", self.writes.0.len(), pending_writes)?;
+        audit::require(self.session_requests.is_subset(&session_requests), "a finished request is still pending")?;
+        self.window.audit()
     }
 
     /// Updates the byte counts for a command that has left its queue.

@@ -28,6 +28,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
+    audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet},
     interface::{Ignored, Note, Output},
@@ -122,6 +123,21 @@ impl Forwards {
     #[inline]
     fn is_idle(&self) -> bool {
         self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty() && self.change.is_none()
+    }
+
+    /// The clients whose commands were sent to the leader.
+    pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        let proposed = self.proposed.values().flat_map(|proposed| &proposed.commands).map(|it| &it.waiter);
+        self.sent.values().flat_map(|sent| sent.waiters.iter().flatten()).chain(proposed)
+    }
+
+    pub(super) fn audit(&self) -> AuditResult {
+        audit::compare("waiters of forwarded commands", self.waiting, self.waiters().count())?;
+        let is_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
+        audit::require(is_released, "an answered message occupies the send window")?;
+        let is_answered = self.proposed.keys().all(|index| *index > self.applied);
+        audit::require(is_answered, "a client waits for a batch that was executed")?;
+        self.backlog.audit(self.waiters())
     }
 
     /// Drops the commands of a closed connection.

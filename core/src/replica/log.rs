@@ -13,6 +13,7 @@
 //!   in `accepted` must then be neither executed nor reported as the newest acceptance.
 
 use crate::{
+    audit::{self, AuditResult},
     batch::Batch,
     configuration::WINDOW_MAX,
     history::ConfigurationHistory,
@@ -372,6 +373,15 @@ impl Log {
         for entry in &mut self.entries {
             entry.certain = true;
         }
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        let unknown_count = self.entries.iter().filter(|entry| entry.unknown.is_some()).count() as u64;
+        let committed = self.entries.iter().take_while(|entry| entry.committed && entry.accepted.is_some()).count();
+        audit::compare("bytes of the log", self.bytes(), self.entries.iter().map(LogEntry::bytes).sum())?;
+        audit::compare("unreadable records", self.unknown_count(), unknown_count)?;
+        audit::compare("commit index", self.commit_index, self.base().plus(committed as u64))?;
+        audit::require(self.compacted_digests.len() as u64 <= WINDOW_MAX, "too many compacted digests are kept")
     }
 
     /// The position of `index` in `entries`. It may be past the end of `entries`.

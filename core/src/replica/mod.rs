@@ -79,6 +79,7 @@ mod view_change;
 mod window;
 
 use crate::{
+    audit::AuditResult,
     batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
@@ -473,6 +474,27 @@ impl Replica {
     /// Bytes of the commands that wait to be proposed or forwarded.
     pub fn queued_bytes(&self) -> usize {
         self.requests.backlog.bytes() + self.forwards.backlog.bytes()
+    }
+
+    /// The connections that have a pending request. The commands that this replica has proposed are left out, because
+    /// they outlive their connection.
+    pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = ConnectionId> {
+        let reads = self.reads.iter().chain(self.quorum_reads.iter()).chain(self.index_requests.reads.iter());
+        reads
+            .map(|read| read.connection)
+            .chain(self.requests.backlog.connections())
+            .chain(self.forwards.backlog.connections())
+            .chain(self.forwards.waiters().filter_map(|waiter| waiter.connection()))
+            .chain(self.forwards.change.iter().map(|change| change.client.0))
+    }
+
+    pub(crate) fn audit(&self) -> AuditResult {
+        if let Role::Leader(leader) = &self.role {
+            leader.inflights.values().try_for_each(|inflights| inflights.window.audit())?;
+        }
+        self.log.audit()?;
+        self.requests.audit()?;
+        self.forwards.audit()
     }
 
     /// Whether this node has queued, proposed or forwarded this write or session request, so an answer will follow.

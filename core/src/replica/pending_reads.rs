@@ -57,6 +57,11 @@ impl<Q> PendingReads<Q> {
         self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Read> {
+        let in_flight = self.in_flight.iter().flat_map(|in_flight| &in_flight.reads);
+        self.answered.iter().flat_map(|answered| &answered.reads).chain(in_flight).chain(&self.arrived)
+    }
+
     /// Adds a read. The next request to peers will cover it.
     pub(super) fn push(&mut self, read: Read) {
         self.arrived.push(read);

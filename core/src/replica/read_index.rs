@@ -50,7 +50,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
     /// This replica's pending reads. Their request is stored with the id of the leader that was asked.
-    reads: PendingReads<NodeId>,
+    pub(super) reads: PendingReads<NodeId>,
     /// At a leader: the newest request of each follower.
     follower_requests: BTreeMap<NodeId, FollowerRequest>,
 }

@@ -82,6 +82,11 @@ struct ReadRound {
 }
 
 impl Reads {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Read> {
+        let sent = self.sent.iter().flat_map(|sent| &sent.reads);
+        self.confirmed.iter().flat_map(|(_, reads)| reads).chain(sent).chain(&self.unsent)
+    }
+
     fn len(&self) -> usize {
         let sent = self.sent.iter().map(|sent| sent.reads.len());
         let confirmed = self.confirmed.iter().map(|(_, reads)| reads.len());

@@ -23,6 +23,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
+    audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
     ids::{ConnectionId, Digest, Index, NodeId, Sequence, SessionId},
     interface::Note,
@@ -136,6 +137,15 @@ impl RequestQueue {
     /// The index up to which this leader's proposals are durable on its disk.
     pub(super) fn durable(&self) -> Index {
         self.durable
+    }
+
+    pub(super) fn audit(&self) -> AuditResult {
+        let commands = self.proposed_batches.iter().map(|batch| batch.count).sum();
+        audit::compare("waiters of proposed batches", self.waiters.len(), commands)?;
+        let is_unfinished = |index| Index(index) > self.executed.min(self.durable);
+        let is_released = self.backlog.oldest_in_flight().is_none_or(is_unfinished);
+        audit::require(is_released, "a finished batch occupies the send window")?;
+        self.backlog.audit(self.waiters.iter())
     }
 
     fn in_flight(&self) -> usize {

@@ -25,6 +25,7 @@ pub use session::{
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 
 use crate::{
+    audit::AuditResult,
     caller::CallerRef,
     configuration::Configuration,
     ids::{Index, Revision},
@@ -267,6 +268,12 @@ count_methods! {
 
         /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
         fn fingerprint(&self) -> u64;
+
+        /// Computes the fingerprint, the sizes and every index from scratch, and compares them with the stored values.
+        /// The simulator calls it between batches. A server never calls it.
+        fn audit(&self) -> AuditResult {
+            Ok(())
+        }
 
         /// Starts a snapshot: [`Service::snapshot_next`] returns the state as it is now, regardless of later changes.
         /// Takes constant time, whatever the state's size. There is one snapshot at a time; a new one replaces an

@@ -5,7 +5,10 @@
 //! the subtrees whose intervals all end before the key. New intervals wait in a short unsorted list, because each
 //! rebuild takes time proportional to the size of the whole index.
 
-use crate::service::KeyRange;
+use crate::{
+    audit::{self, AuditResult},
+    service::KeyRange,
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 
 /// An interval of keys and its watchers. Equal intervals share one entry.
@@ -85,6 +88,17 @@ impl<W: Ord + Copy> KeyIndex<W> {
                 self.recent.swap_remove(position);
             }
         }
+    }
+
+    /// Each watcher with its interval.
+    pub fn entries(&self) -> impl Iterator<Item = (W, &KeyRange)> {
+        let intervals = self.sorted.iter().chain(&self.recent);
+        intervals.flat_map(|interval| interval.watchers.iter().map(|watcher| (*watcher, &interval.keys)))
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        let intervals = self.sorted.iter().chain(&self.recent);
+        audit::compare("empty intervals", self.empty_intervals, intervals.filter(|it| it.watchers.is_empty()).count())
     }
 
     /// Starts a search for several keys.

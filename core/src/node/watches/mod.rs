@@ -20,6 +20,7 @@
 mod index;
 
 use crate::{
+    audit::{self, AuditResult},
     caller::Caller,
     ids::{ConnectionId, Index, Revision},
     interface::Output,
@@ -140,6 +141,25 @@ impl Watches {
         let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
         let lost = self.not_following_since.map(|since| since + election_timeout);
         Time::earlier(progress, lost)
+    }
+
+    pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.watches.keys().map(|(connection, _)| *connection).chain(self.slow.iter().copied())
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        audit::compare("bytes of watches", self.bytes, self.watches.values().map(Watch::memory_bytes).sum())?;
+        let (mut indexed, mut queue): (Vec<_>, Vec<_>) = (self.index.entries().collect(), self.queue.iter().collect());
+        indexed.sort_unstable();
+        queue.sort_unstable();
+        let watches = || self.watches.iter();
+        audit::compare("index of watches", indexed, watches().map(|(id, watch)| (*id, &watch.keys)).collect())?;
+        let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| id);
+        audit::compare("queue of watches", queue, queued.collect())?;
+        let is_served =
+            watches().all(|(id, watch)| watch.is_queued || !watch.wants_turn() || self.slow.contains(&id.0));
+        audit::require(is_served, "a watch has something to send, and is not queued")?;
+        self.index.audit()
     }
 
     // ---- Requests.

@@ -44,6 +44,7 @@ pub use table::{CACHED_REPLY_BYTES_MAX, SESSIONS_MAX};
 
 use super::{Access, ApplyContext, PREFETCH_MAX, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
+    audit::{self, AuditResult},
     batch::{Batch, Command},
     caller::CallerRef,
     configuration::Configuration,
@@ -459,15 +460,11 @@ impl<S: Service> Machine<S> {
         }
     }
 
-    #[cfg(test)]
-    fn state_hash_from_scratch(&self, fingerprint: u64) -> u64 {
-        let sessions = self.sessions.fingerprint_from_scratch();
-        self.origin.hash_with(self.counting.hash_with(hash_state(
-            fingerprint,
-            sessions,
-            self.log_time,
-            self.revision(),
-        )))
+    /// Audits the sessions and the service. `has_snapshot` says whether a snapshot is being taken.
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        audit::require(has_snapshot || self.capture == SnapshotStage::Idle, "a snapshot was never ended")?;
+        self.sessions.audit(has_snapshot)?;
+        self.service.audit()
     }
 }
 

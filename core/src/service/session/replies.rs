@@ -2,6 +2,7 @@
 //! mark* is the sequence number up to which the client needs no more replies.
 
 use crate::{
+    audit::{self, AuditResult},
     ids::{Revision, Sequence},
     service::{BRIEF_REPLY_MAX, hash_words},
 };
@@ -217,8 +218,7 @@ impl Replies {
         self.shared_bytes
     }
 
-    #[cfg(test)]
-    pub fn recompute_totals(&self) -> (u64, usize) {
+    pub fn audit(&self) -> AuditResult {
         let mut hash_sum = 0_u64;
         let mut shared_bytes = 0;
         for (offset, cached) in (1..).zip(&self.slots) {
@@ -228,6 +228,7 @@ impl Replies {
                 shared_bytes += cached.payload.shared_bytes();
             }
         }
-        (hash_sum, shared_bytes)
+        audit::compare("bytes of a session's replies", self.shared_bytes, shared_bytes)?;
+        audit::compare("hash of a session's replies", self.hash_sum, hash_sum)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::replies::{Payload, Replies};
 use crate::{
+    audit::{self, AuditResult},
     ids::{Revision, Sequence, SessionId},
     service::{
         capture::{Capture, Captured},
@@ -234,20 +235,18 @@ impl Sessions {
         }
     }
 
-    #[cfg(test)]
-    pub fn fingerprint_from_scratch(&self) -> u64 {
-        let mut hash_sum = 0_u64;
-        let mut cached_bytes = 0;
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        let (mut hash_sum, mut cached_bytes) = (0_u64, 0);
         for (id, session) in &self.by_id {
-            let (replies, bytes) = session.replies.recompute_totals();
-            hash_sum = hash_sum.wrapping_add(session.compute_hash(*id, replies));
-            cached_bytes += bytes;
-            assert!(
-                self.expiry_queue.contains(&(session.check_at, *id))
-                    && session.check_at <= session.last_active + self.ttl
-            );
+            session.replies.audit()?;
+            hash_sum = hash_sum.wrapping_add(session.compute_hash(*id, session.replies.fingerprint()));
+            cached_bytes += session.replies.shared_bytes();
+            audit::require(session.check_at <= session.last_active + self.ttl, "a session would expire late")?;
         }
-        assert_eq!((self.expiry_queue.len(), self.cached_bytes), (self.by_id.len(), cached_bytes));
-        hash_sum
+        audit::require(has_snapshot || self.capture.is_none(), "sessions are saved for a snapshot that has ended")?;
+        let expiry_queue = self.by_id.iter().map(|(id, session)| (session.check_at, *id)).collect();
+        audit::compare("expiry queue of sessions", &self.expiry_queue, &expiry_queue)?;
+        audit::compare("bytes of cached replies", self.cached_bytes, cached_bytes)?;
+        audit::compare("hash of sessions", self.hash_sum, hash_sum)
     }
 }

@@ -12,7 +12,6 @@ use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
-use xxhash_rust::xxh3::xxh3_64;
 
 const TTL: Span = Span(100);
 
@@ -56,8 +55,7 @@ impl Log {
         let (mut out, mut answers) = (vec![], vec![]);
         self.machine.apply(Index(self.index), batch, &mut out, &mut answers);
         assert_eq!(answers.len(), batch.len(), "one answer per command");
-        let fingerprint = xxh3_64(&self.machine.service().0.concat());
-        assert_eq!(self.machine.state_hash(), self.machine.state_hash_from_scratch(fingerprint));
+        assert_eq!(self.machine.audit(true), Ok(()));
         self.notes = out
             .into_iter()
             .map(|output| match output {
@@ -305,10 +303,10 @@ fn reply_over_cache_limit_is_cached_in_brief_form() {
         assert_eq!((cached(2).revision(), cached(2).payload().bytes()), (Revision(2), &b"brief"[..]));
         assert_eq!(cached(3).payload().bytes(), [0; 38]);
     });
-    assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
+    assert_eq!(sessions.audit(false), Ok(()));
     sessions.with_replies(id, Time(0), |session, _| session.acknowledge(Sequence(1)));
     sessions.with_replies(id, Time(0), |_, free_bytes| assert_eq!(free_bytes, CACHED_REPLY_BYTES_MAX));
-    assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
+    assert_eq!(sessions.audit(false), Ok(()));
 }
 
 #[test]
@@ -380,8 +378,7 @@ fn same_batches_give_same_state_and_hash() {
             let decoded = Batch::decode(Bytes::copy_from_slice(batch.bytes())).unwrap();
             other.apply(index, &decoded, &mut other_out, &mut other_answers);
             assert_eq!((&one, &out, &answers), (&other, &other_out, &other_answers));
-            let fingerprint = one.service().fingerprint();
-            assert_eq!(one.state_hash(), one.state_hash_from_scratch(fingerprint));
+            assert_eq!(one.audit(false), Ok(()));
             assert_eq!(one.state_hash(), other.state_hash());
             hashes.push(one.state_hash());
             sessions.extend(answers.iter().filter_map(|answer| match answer {

@@ -11,7 +11,11 @@ use alloc::{
     vec::Vec,
 };
 use core::ops::{Bound, Range};
-use iosdb_core::{Revision, service::hash_words};
+use iosdb_core::{
+    Revision,
+    audit::{self, AuditResult},
+    service::hash_words,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of changes per chunk. A chunk is allocated at its full size.
@@ -331,6 +335,28 @@ impl History {
             Some(Some(entry)) if next != 0 => StateAfter::Replaced(entry),
             _ => StateAfter::Current,
         }
+    }
+
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        let (mut bytes, mut fingerprint) = (0, 0_u64);
+        let mut latest_by_key = BTreeMap::new();
+        for (position, change) in self.range(self.first()..self.end()) {
+            bytes += change.weight();
+            fingerprint = fingerprint.wrapping_add(change.hash(position.0));
+            audit::require(change.revision >= self.compacted, "a compacted change is retained")?;
+            if let Some((previous, _)) = latest_by_key.insert(&change.key, (position, change.is_deletion)) {
+                let links = (self.links(previous).next, self.links(position).previous);
+                let distance = (position.0 - previous.0) as u32;
+                audit::compare("links between the changes of a key", links, (distance, distance))?;
+            }
+        }
+        let deleted = latest_by_key.iter().filter(|(_, (_, is_deletion))| *is_deletion);
+        let deleted: Vec<_> = deleted.map(|(key, (position, _))| (*key, *position)).collect();
+        audit::compare("deleted keys", self.deleted_keys(Bound::Unbounded).collect(), deleted)?;
+        audit::require(has_snapshot || self.pinned_from.is_none(), "changes are kept for a snapshot that has ended")?;
+        audit::compare("first change in memory", self.freed_until, self.pinned_from.unwrap_or(self.first))?;
+        audit::compare("bytes of the history", self.bytes(), bytes)?;
+        audit::compare("hash of the history", self.fingerprint, fingerprint)
     }
 
     // ---- Compaction.

@@ -9,6 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Span, Time,
+    audit::{self, AuditResult},
     service::{Capture, Captured, hash_words},
 };
 
@@ -163,6 +164,22 @@ impl Leases {
         {
             lease.deletion_bytes += bytes;
         }
+    }
+
+    /// `attached` has the key of every entry that refers to a lease.
+    pub fn audit(&self, attached: BTreeSet<(LeaseId, &Key)>, has_snapshot: bool) -> AuditResult {
+        let leases = || self.leases.iter();
+        let keys = leases().flat_map(|(id, lease)| lease.keys.iter().map(|key| (*id, key)));
+        audit::compare("keys of leases", keys.collect(), attached)?;
+        for lease in self.leases.values() {
+            let bytes = lease.keys.iter().map(|key| deletion_bytes(key.as_slice())).sum();
+            audit::compare("deletion bytes of a lease", lease.deletion_bytes, bytes)?;
+        }
+        let by_expiry = leases().map(|(id, lease)| (lease.expiry.end, *id)).collect();
+        audit::compare("expiry queue of leases", &self.by_expiry, &by_expiry)?;
+        audit::require(has_snapshot || self.capture.is_none(), "leases are saved for a snapshot that has ended")?;
+        let hashes = leases().map(|(id, lease)| lease.expiry.hash(*id));
+        audit::compare("hash of leases", self.fingerprint, hashes.fold(0, u64::wrapping_add))
     }
 
     // ---- Snapshots.

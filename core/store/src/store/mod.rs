@@ -27,6 +27,7 @@ use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
     Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Time,
+    audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
@@ -216,18 +217,6 @@ impl Store {
         self.reserved_bytes -= before.reserved_weight(key);
         self.leases.move_key(key, before.metadata.lease, lease);
     }
-
-    #[cfg(test)]
-    fn fingerprint_from_scratch(&self) -> u64 {
-        let hashes = self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| {
-            assert!(
-                entry.metadata.lease == LeaseId::NONE
-                    || self.leases.keys(entry.metadata.lease).any(|attached| attached == key)
-            );
-            Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change).hash
-        });
-        Self { hash_sum: hashes.fold(0, u64::wrapping_add), ..self.clone() }.fingerprint()
-    }
 }
 
 impl Service for Store {
@@ -340,6 +329,24 @@ impl Service for Store {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
+    }
+
+    fn audit(&self) -> AuditResult {
+        let entries = || self.entries.range(core::ops::Bound::Unbounded);
+        let mut hash_sum = 0_u64;
+        for (key, entry) in entries() {
+            let hash = Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change).hash;
+            hash_sum = hash_sum.wrapping_add(hash);
+            audit::compare("entry of a key", self.entries.get(key.as_slice()), Some(entry))?;
+        }
+        audit::compare("hash of entries", self.hash_sum, hash_sum)?;
+        audit::compare("bytes of entries", self.bytes, entries().map(|(key, entry)| entry.weight(key)).sum())?;
+        let reserved_bytes = entries().map(|(key, entry)| entry.reserved_weight(key)).sum();
+        audit::compare("reserved bytes", self.reserved_bytes, reserved_bytes)?;
+        let has_snapshot = self.snapshot_progress.is_some();
+        let attached = entries().map(|(key, entry)| (entry.metadata.lease, key));
+        self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
+        self.history.audit(has_snapshot)
     }
 
     fn snapshot_begin(&mut self) {

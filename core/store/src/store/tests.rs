@@ -42,7 +42,7 @@ impl Harness {
             assert!(before.snapshot_progress.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
-        assert_eq!(self.store.fingerprint(), self.store.fingerprint_from_scratch());
+        assert_eq!(self.store.audit(), Ok(()));
         reply
     }
 

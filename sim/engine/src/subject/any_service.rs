@@ -2,6 +2,7 @@
 
 use iosdb_core::{
     CallerRef, Configuration, Revision, Time,
+    audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, SERVICE_METHOD_COUNT, Service},
@@ -155,6 +156,10 @@ iosdb_core::count_methods! {
 
         fn fingerprint(&self) -> u64 {
             delegate!(self, service => service.fingerprint())
+        }
+
+        fn audit(&self) -> AuditResult {
+            delegate!(self, service => service.audit())
         }
 
         fn snapshot_begin(&mut self) {

@@ -1,0 +1,32 @@
+//! Audits: every counter and index that is maintained incrementally is computed from scratch, and compared.
+//!
+//! A counter that leaks changes no reply until it reaches a limit, which may take weeks. An audit finds the leak at
+//! once. An audit takes time in proportion to the state, so it is meant for tests of a service or a driver:
+//! [`Node::audit`](crate::Node::audit), [`Service::audit`](crate::service::Service::audit).
+
+use alloc::{format, string::String};
+use core::fmt;
+
+/// The first contradiction that an audit has found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Inconsistency(pub String);
+
+pub type AuditResult = Result<(), Inconsistency>;
+
+impl fmt::Display for Inconsistency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl core::error::Error for Inconsistency {}
+
+/// Compares a stored value with the value that was computed from scratch.
+pub fn compare<T: PartialEq + fmt::Debug>(name: &str, stored: T, computed: T) -> AuditResult {
+    if stored == computed { Ok(()) } else { Err(Inconsistency(format!("{name}: {stored:?} instead of {computed:?}"))) }
+}
+
+/// Fails with `problem` if an invariant is not satisfied.
+pub fn require(is_satisfied: bool, problem: &str) -> AuditResult {
+    if is_satisfied { Ok(()) } else { Err(Inconsistency(problem.into())) }
+}
