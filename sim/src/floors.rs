@@ -19,6 +19,10 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
+        // Checked in the seeds that take a backup, request a change, or end with a drill.
+        Oracle::Restore => 3.0,
+        Oracle::Change => 30.0,
+        Oracle::Divergence => 1.2,
         _ => 70.0,
     }
 }

@@ -73,6 +73,10 @@ pub enum Stream {
     Force,
     /// The timing of etcd clients, and the members that they connect to.
     Etcd = 64,
+    /// When a member is audited, and which one.
+    Audit = 80,
+    /// Which drills follow a run.
+    Drill,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

@@ -106,6 +106,17 @@ oracles! {
     Amplification = "amplification",
     /// The memory that a member holds for its peers and clients stays within its budget.
     Memory = "memory",
+    /// Every counter and table of a member equals the one computed from scratch, its disk has no leaked file, and
+    /// its report is true. A watch gets no events without credit.
+    Audit = "audit",
+    /// A backup has the keys and leases of its cluster. A restored cluster has them too, repeats no revision or id, and
+    /// refuses the sessions, leases and watches of the old cluster.
+    Restore = "restore",
+    /// A leader accepts exactly the changes after which the cluster is available. A refused change has no effect, and
+    /// a change that is shown as done needs no removed disk.
+    Change = "change",
+    /// A member with a wrong state stops soon after the next comparison of the states, and no other member stops.
+    Divergence = "divergence",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.

@@ -113,6 +113,12 @@ marks! {
     NewDiskVotes = "new_disk_votes",
     /// A cluster is rebuilt from only some of its disks, which include a phase 1 quorum.
     Rebuilt = "rebuilt",
+    /// A cluster is rebuilt from too few disks, after an operator has accepted the loss of writes.
+    RebuiltWithLoss = "rebuilt_with_loss",
+    /// A new cluster is restored from a backup of the run, or from its recovered state.
+    BackupRestored = "backup_restored",
+    /// The members of a drill keep no journal.
+    WithoutPersistence = "without_persistence",
     /// A member that was removed stops.
     MemberLeft = "member_left",
     /// All initial disks of a cluster of several members have been replaced or removed.

@@ -26,12 +26,14 @@ pub struct EpochRange {
     /// Each member's voting disk, in member order. Empty while the bootstrap disks are still the voters.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
+    /// The digest of the change that has begun the epoch; `None` for the first epoch.
+    pub change_digest: Option<Digest>,
 }
 
 impl EpochRange {
     fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>) -> Self {
         let draft = configuration.draft().clone();
-        Self { first, last: None, draft, disks, quorums: Quorums::new(configuration) }
+        Self { first, last: None, draft, disks, quorums: Quorums::new(configuration), change_digest: None }
     }
 
     pub fn lease(&self) -> Option<Lease> {
@@ -67,7 +69,8 @@ impl Epochs {
             let last = Index(index.0 + previous.draft.window - 1);
             previous.last = Some(last);
             let disks = if disks.is_empty() { &previous.disks } else { disks }.clone();
-            self.ranges.push(EpochRange::new(last.next(), configuration, disks));
+            self.ranges
+                .push(EpochRange { change_digest: Some(digest), ..EpochRange::new(last.next(), configuration, disks) });
         }
     }
 

@@ -100,6 +100,11 @@ impl Log {
         self.slot(index)?.first_proposed.iter().find(|(batch, _)| *batch == digest).map(|(_, at)| *at)
     }
 
+    /// Whether any view has proposed this batch at `index`.
+    pub fn was_proposed(&self, index: Index, digest: Digest) -> bool {
+        self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|proposal| proposal.digest == digest))
+    }
+
     /// The result of executing `index`.
     pub fn outcome(&self, index: Index) -> Option<Outcome> {
         if index == self.base { self.base_outcome } else { self.slot(index)?.outcome }

@@ -12,6 +12,7 @@
 //! about the past. Detectable damage changes nothing here. The node has to report the damaged entry as unknown, and
 //! the ghost checks that it does.
 
+mod credit;
 mod epochs;
 mod log;
 mod loss;
@@ -24,11 +25,14 @@ mod time;
 #[cfg(test)]
 mod tests;
 
+use credit::Credits;
+use epochs::Epochs;
 use log::Log;
 pub use log::Outcome;
 use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
+pub use quorum::Quorums;
 use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
@@ -93,6 +97,7 @@ pub struct Ghost {
     highest_executed: Index,
     stamps: Stamps,
     losses: Losses,
+    credits: Credits,
     /// The forwarded changes that a leader has answered, each identified by the follower and its nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
@@ -123,6 +128,7 @@ impl Ghost {
             highest_executed: Index::ZERO,
             stamps: Stamps::default(),
             losses: Losses::default(),
+            credits: Credits::default(),
             event_count: 0,
             checks: Checks::default(),
             violation: None,
@@ -168,7 +174,21 @@ impl Ghost {
         self.log.outcome(index)
     }
 
-    pub fn epochs(&self) -> &epochs::Epochs {
+    /// The batch chosen at `index`.
+    pub fn chosen(&self, index: Index) -> Option<Digest> {
+        self.log.chosen(index)
+    }
+
+    pub fn was_proposed(&self, index: Index, digest: Digest) -> bool {
+        self.log.was_proposed(index, digest)
+    }
+
+    /// The highest commit index that is durable on the disk of `node`.
+    pub fn recorded_commit_index(&self, node: NodeId) -> Index {
+        self.members[usize::from(node.0)].recorded_commit_index
+    }
+
+    pub fn epochs(&self) -> &Epochs {
         self.log.epochs()
     }
 
@@ -370,6 +390,7 @@ impl Ghost {
             return;
         }
         self.event_count += 1;
+        self.credits.on_request(node, connection, request);
         let (tag, mode) = match &request.body {
             Body::Admin(Admin::ChangeMembers { change, .. }) => {
                 return self.log.epochs_mut().on_change_requested(change);
@@ -388,7 +409,8 @@ impl Ghost {
         if self.rejected_members.contains(node) {
             return;
         }
-        let result = self.check_reply(node, connection, response);
+        let result =
+            self.check_reply(node, connection, response).and(self.credits.on_reply(node, connection, response));
         self.record_violation(now, result);
     }
 

@@ -1,10 +1,16 @@
-//! Operators that back up a member's snapshot, block by block. A complete copy must be restorable, whatever happens to
-//! the member during the copy.
+//! Operators that back up a member's snapshot, block by block. Whatever happens to the member during the copy, the
+//! snapshot covers the requested index, and a complete copy has the state that the members had at its index.
 
-use super::{World, event_queue::Class, scheduled::Scheduled};
+use super::{
+    World,
+    drills::{Backup, filter_backup},
+    event_queue::Class,
+    scheduled::Scheduled,
+};
 use crate::{coverage::Mark, oracle::Oracle};
 use iosdb_core::{
-    NodeId, Span,
+    Index, NodeId, Span,
+    audit::{self, AuditResult, Inconsistency},
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     service::Restorer,
 };
@@ -20,6 +26,8 @@ const RETRIES_MAX: u32 = 100;
 pub struct BackupCopy {
     /// Numbers the backups of a run. It is part of the tag, so that late answers for an earlier backup are ignored.
     number: u64,
+    /// Everything up to this index was chosen when the backup began.
+    required_index: Index,
     source: Option<(NodeId, DurableSnapshot)>,
     stream: Vec<u8>,
     blocks_received: u64,
@@ -27,23 +35,21 @@ pub struct BackupCopy {
 }
 
 impl BackupCopy {
-    fn tag(&self) -> u64 {
+    pub(super) fn tag(&self) -> u64 {
         FIRST_TAG + self.number
+    }
+
+    fn snapshot_request(&self) -> ClientRequest {
+        ClientRequest::new(self.tag(), Admin::Snapshot { above: self.required_index })
     }
 }
 
 impl World {
-    /// Starts a backup of everything that a member has executed. A backup in progress is aborted.
+    /// Starts a backup of everything that is chosen. A backup in progress is aborted.
     pub(super) fn begin_backup(&mut self, node: NodeId) {
-        self.backup = BackupCopy { number: self.backup.number + 1, ..BackupCopy::default() };
-        if let Some(request) = self.snapshot_request(node) {
-            self.send_operator_request(node, request);
-        }
-    }
-
-    pub(super) fn snapshot_request(&self, node: NodeId) -> Option<ClientRequest> {
-        let above = self.processes[usize::from(node.0)].node.as_ref()?.applied();
-        Some(ClientRequest::new(self.backup.tag(), Admin::Snapshot { above }))
+        let (number, required_index) = (self.backup.number + 1, self.ghost().chosen_prefix());
+        self.backup = BackupCopy { number, required_index, ..BackupCopy::default() };
+        self.send_operator_request(node, self.backup.snapshot_request());
     }
 
     /// Sends the operator's next request, unless the member is down or paused.
@@ -61,13 +67,18 @@ impl World {
         }
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
+                // Only the first offer answers the request for an index. A later one replaces a snapshot that is gone.
+                if self.backup.source.is_none() && snapshot.seal.index < self.backup.required_index {
+                    self.report_violation(Oracle::Restore, format!("{node} offers a backup that lacks chosen writes"));
+                }
                 (self.backup.source, self.backup.blocks_received) = (Some((node, **snapshot)), 0);
                 self.backup.stream.clear();
             }
             ClientResponse::Snapshot { snapshot: None, .. } => {
                 self.backup.retries += 1;
-                if let Some(request) = self.snapshot_request(node).filter(|_| self.backup.retries < RETRIES_MAX) {
-                    self.schedule_backup_request(node, RETRY_DELAY, request);
+                self.backup.source = None;
+                if self.backup.retries < RETRIES_MAX {
+                    self.schedule_backup_request(node, RETRY_DELAY, self.backup.snapshot_request());
                 }
                 return;
             }
@@ -79,7 +90,9 @@ impl World {
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
-        let Some((from, DurableSnapshot { seal, .. })) = self.backup.source.filter(|(from, _)| *from == node) else {
+        let Some((from, snapshot @ DurableSnapshot { seal, .. })) =
+            self.backup.source.filter(|(from, _)| *from == node)
+        else {
             return;
         };
         if self.backup.blocks_received < seal.blocks() {
@@ -90,13 +103,24 @@ impl World {
             return self.schedule_backup_request(from, Span::millis(1), request);
         }
         self.outcome.marks.insert(Mark::BackupCopied);
-        let stream = std::mem::take(&mut self.backup.stream);
-        let configuration = self.config.as_ref().expect("set before any node starts").configuration.clone();
-        let mut restorer = Restorer::begin_foreign(self.initial_state(&configuration));
-        let is_intact = restorer.feed(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
-        if !is_intact {
-            self.report_violation(Oracle::Application, format!("a backup of {node} at {} is damaged", seal.index));
+        self.outcome.checks.count(Oracle::Restore);
+        if let Err(problem) = self.check_backup(snapshot) {
+            self.report_violation(Oracle::Restore, format!("{node} at {}: {problem}", seal.index));
         }
+    }
+
+    fn check_backup(&mut self, DurableSnapshot { seal, revision }: DurableSnapshot) -> AuditResult {
+        let stream = std::mem::take(&mut self.backup.stream);
+        let blank = self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
+        let executed = self.ghost().outcome(seal.index).ok_or(Inconsistency("nobody has executed a backup".into()))?;
+        let mut restorer = Restorer::begin_foreign(blank.clone());
+        let restored = restorer.feed(&stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
+        let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
+        // `ios restore` refuses a file whose head has another revision than its state.
+        audit::compare("announced revision of a backup", revision, original.revision())?;
+        let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank)?;
+        self.latest_backup = Backup::new(state, &original);
+        self.latest_backup.as_ref().map_or(Ok(()), Backup::check)
     }
 
     fn schedule_backup_request(&mut self, node: NodeId, delay: Span, request: ClientRequest) {

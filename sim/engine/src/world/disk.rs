@@ -72,7 +72,7 @@ pub struct UnsyncedWrite {
 }
 
 /// An operation that was submitted and not yet answered.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PendingOp {
     op: OpId,
     nth: u32,
@@ -82,7 +82,7 @@ struct PendingOp {
 }
 
 /// One node's disk.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SimDisk {
     /// Sorted by id; there are only a few.
     files: Vec<File>,

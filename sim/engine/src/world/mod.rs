@@ -36,11 +36,14 @@
 //! | `abstraction` | the cluster's state, abstracted from names and numbers |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
+//! | `audit`, `requested_changes` | counters and reports of members, and what operators learn about changes |
+//! | `backups`, `drills` | backups; after the run, restores, unsafe changes and members with a wrong state |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
 
 mod abstraction;
+mod audit;
 mod availability;
 mod backups;
 mod bit_rot;
@@ -54,6 +57,7 @@ mod clogged_links;
 pub mod clock;
 mod coverage;
 pub mod disk;
+mod drills;
 mod driver;
 mod etcd;
 pub mod event_queue;
@@ -76,6 +80,7 @@ mod overload;
 pub mod plan;
 pub mod process;
 mod rebuilding;
+mod requested_changes;
 mod resources;
 mod silence;
 mod subject;
@@ -100,6 +105,7 @@ use backups::BackupCopy;
 use calm::Calm;
 use claims::ClaimLog;
 use client::{OperationRecord, SimClient, SimConnection};
+use drills::Backup;
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
@@ -114,6 +120,7 @@ use network::Network;
 use overload::Overload;
 use plan::{Plan, ProtocolEvent, Recording};
 use process::Process;
+use requested_changes::RequestedChanges;
 use resources::Resources;
 use scheduled::Scheduled;
 use std::{
@@ -173,6 +180,11 @@ pub struct World {
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
+    /// The latest backup or recovered state.
+    latest_backup: Option<Backup>,
+    requested_changes: RequestedChanges,
+    /// The number of events after which the next member is audited.
+    next_audit_event: u64,
     /// For `rebuilding.rs`: a recovery from the unsealed disks, as they were at the end of the safety phase.
     unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
@@ -246,6 +258,8 @@ impl World {
             if self.outcome.violation.is_none() && !self.is_recording_only() {
                 self.measure_check(World::check_history);
                 self.measure_check(World::rebuild);
+                self.measure_check(World::audit_at_end);
+                self.measure_check(World::run_drills);
             }
         }))
         .err();
@@ -310,6 +324,7 @@ impl World {
         self.model_check = ModelCheck::new(StoreModel::new(WorkLimits::DEFAULT, scenario.cluster.quota_bytes));
         self.etcd = etcd::Etcd::default();
         self.backup = BackupCopy::default();
+        (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
         self.outputs.clear();
@@ -372,6 +387,7 @@ impl World {
                     self.process_item(item);
                     self.check_availability();
                     self.check_overload();
+                    self.audit_if_due();
                 }
                 None => {
                     self.queue.skip_to(until);

@@ -1,138 +1,199 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
-//! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing the logs
-//! on these disks must give the same results as the members got. If the set contains a phase 1 quorum, the rebuilt
-//! state must contain everything that was ever chosen, including every acknowledged write.
+//! In some runs, at random moments during the faults and at the end, a random set of disks is copied as if all members
+//! had stopped at once. The copies are sealed and read. The guarantees of `docs/recovery.md`:
+//! - No member starts from a sealed disk.
+//! - Executing the logs on these disks gives the same results as the members got.
+//! - If the disks contain a phase 1 quorum, the recovery is complete.
+//! - A complete state has everything that was ever chosen, and the missing disks cannot choose anything more.
+//! - After an operator has accepted a loss, the state still has everything that one of the disks knew to be committed.
+//!   The state ends at the first gap in the logs.
 //!
 //! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
-//! report a state from such disks as complete, because the state lacks whatever the members write afterwards.
+//! produce a state from such disks, because the state lacks whatever the members write afterwards.
 
-use super::{World, disk::Persistence};
+use super::{
+    Phase, World,
+    disk::{Persistence, SimDisk},
+    drills::Backup,
+};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
 use iosdb_core::{
-    NodeId, NodeSet,
+    Index, Node, NodeConfig, NodeId, NodeSet, Time,
+    audit::{self, AuditResult, Inconsistency},
     journal::seal,
     recover::{Recovery, SurvivingDisk},
 };
 
 /// Probability, per million, that a run includes this check.
 const REBUILD_PPM: u32 = 100_000;
+/// In such a run, each audit also rebuilds the state, until the run has processed this many events.
+const REBUILD_EVENTS_MAX: u64 = 3000;
 
 impl World {
     /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
     fn checks_rebuild(&self) -> bool {
-        let hides_loss = |action: &Action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_));
-        !self.scenario.plan.iter().any(|line| hides_loss(&line.action))
-            && self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
+        self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
+            && !self.plans(|action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_)))
+    }
+
+    fn plans(&self, is_wanted: impl Fn(&Action) -> bool) -> bool {
+        self.scenario.plan.iter().any(|line| is_wanted(&line.action))
     }
 
     /// Reads the disks of running members, which are not sealed.
     pub(super) fn read_unsealed_disks(&mut self) {
         if self.checks_rebuild() {
-            let everyone = self.processes.iter().map(|process| process.id).collect();
-            self.unsealed_recovery = Some(self.read_disks(everyone));
+            let disks = self.processes.iter().map(|process| (process.id, process.disk.clone())).collect();
+            match self.read_disks(disks) {
+                Ok((recovery, _)) => self.unsealed_recovery = Some(recovery),
+                Err(problem) => self.report_violation(Oracle::Recovery, problem.0),
+            }
         }
     }
 
-    /// Stops all members, seals and reads some disks, and checks the recovered state.
+    /// Rebuilds the state while the disks differ. At the end of a run, the disks of all stable members have everything.
+    pub(super) fn rebuild_during_faults(&mut self) {
+        if self.phase == Phase::Safety && self.outcome.events <= REBUILD_EVENTS_MAX {
+            self.rebuild();
+        }
+    }
+
     pub(super) fn rebuild(&mut self) {
-        if let Some(mut unsealed) = self.unsealed_recovery.take() {
-            // Only the recovered state is checked, not each batch: a batch that was not yet chosen when the disks were
-            // read may have been replaced since.
-            while unsealed.execute_next().is_some() {}
-            self.check_recovered_state(unsealed);
+        if let Err(problem) = self.check_unsealed_recovery().and_then(|()| self.check_sealed_recovery()) {
+            self.report_violation(Oracle::Recovery, problem.0);
         }
+    }
+
+    fn check_unsealed_recovery(&mut self) -> AuditResult {
+        let Some(mut recovery) = self.unsealed_recovery.take() else { return Ok(()) };
+        while recovery.execute_next().is_some() {}
+        audit::require(recovery.finish().is_err(), "a state is rebuilt from disks that are not sealed")
+    }
+
+    fn check_sealed_recovery(&mut self) -> AuditResult {
         if !self.checks_rebuild() || !self.is_bootstrapped() {
-            return;
+            return Ok(());
         }
-        self.stop_all_disks();
-        let choose = self.choose;
-        let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0)]);
-        let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
-        for id in survivors.iter() {
-            let disk = &mut self.processes[usize::from(id.0)].disk;
-            if let Ok(Some(action)) = seal(disk, None) {
-                disk.apply_now(action);
-            }
-        }
-        let is_damaged = self.scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
-        let has_quorum =
-            !is_damaged && self.budget.has_phase1_quorum(survivors.intersection(self.budget.stable_members()));
-        let recovery = self.read_disks(survivors);
-        self.check_rebuilt(recovery, has_quorum);
-        if has_quorum {
-            self.outcome.marks.insert(Mark::Rebuilt);
-        }
-    }
-
-    /// Picks a process crash or a power loss at random, and applies it to all disks.
-    fn stop_all_disks(&mut self) {
-        let choose = self.choose;
-        let is_power_loss = choose.chance(500_000, Stream::Sample, &[5]);
-        for process in &mut self.processes {
-            let is_lost = |rng_key: [u64; 4]| choose.chance(500_000, Stream::WriteEffect, &rng_key);
-            let id = process.id;
-            if is_power_loss {
-                process.disk.crash_power(|unsynced| match is_lost(Self::unsynced_key(id, unsynced)) {
-                    true => Persistence::Lost,
-                    false => Persistence::Kept,
-                });
-            } else {
-                process.disk.crash_process(|_, steps| steps);
-            }
-        }
-    }
-
-    /// Reads the disks of these nodes for a recovery. Disks that were wiped, or that the cluster has refused, do not
-    /// open and are left out.
-    fn read_disks(&mut self, nodes: NodeSet) -> Recovery<AnyService> {
-        let config = self.config.as_ref().expect("set before any node starts");
-        let mut recovery = Recovery::default();
-        for id in nodes.iter() {
-            let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
-            let disk = &mut self.processes[usize::from(id.0)].disk;
-            if let Ok(survivor) = SurvivingDisk::read(&config.configuration, &config.options, service, disk)
-                && survivor.identity.bootstrapped.is_some()
-                && let Err(why) = recovery.add(survivor)
-            {
-                self.report_violation(
-                    Oracle::Recovery,
-                    format!("the disk of {id} is inconsistent with the others: {why}"),
-                );
-                break;
-            }
-        }
-        recovery
-    }
-
-    /// Executes the batches recovered from sealed disks, and compares the results with those of the cluster. With
-    /// `has_quorum`, the disks must hold everything that was chosen.
-    fn check_rebuilt(&mut self, mut recovery: Recovery<AnyService>, has_quorum: bool) {
         self.outcome.checks.count(Oracle::Recovery);
+        let (choose, event) = (self.choose, self.outcome.events);
+        let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0), event]);
+        let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
+        let disks = survivors.iter().map(|id| Ok((id, self.sealed_copy(id)?)));
+        let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
+        self.compare_batches(&mut recovery)?;
+
+        let is_damaged = self.plans(|action| matches!(action, Action::Rot(_)));
+        // During the faults, a stable member might not know of the bootstrap yet, or have a new disk without a vote.
+        let voters = match self.phase {
+            Phase::Safety if self.plans(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => NodeSet::EMPTY,
+            Phase::Safety => readable,
+            _ => survivors,
+        };
+        if !is_damaged && self.budget.has_phase1_quorum(voters.intersection(self.budget.stable_members())) {
+            self.outcome.marks.insert(Mark::Rebuilt);
+            let problem = "the surviving disks contain a phase 1 quorum, but the recovery is incomplete";
+            audit::require(recovery.is_complete(), problem)?;
+        }
+        let required_index = if recovery.is_complete() {
+            self.check_missing_disks(readable)?;
+            self.ghost().chosen_prefix()
+        } else {
+            self.accept_loss(&mut recovery)?;
+            let known = readable.iter().filter(|_| !is_damaged).map(|id| self.ghost().recorded_commit_index(id));
+            known.max().unwrap_or(Index::ZERO)
+        };
+        let state = recovery.finish().ok().map(|(state, _)| state);
+        let applied = state.as_ref().map_or(Index::ZERO, |state| state.applied());
+        self.latest_backup = self.latest_backup.take().or_else(|| Backup::new(state.clone()?, state.as_ref()?));
+        audit::require(
+            applied >= required_index,
+            &format!("the rebuilt state ends at {applied}, before {required_index}"),
+        )
+    }
+
+    /// A copy of a member's disk after a process crash or a power loss, chosen at random, and after the seal.
+    fn sealed_copy(&self, id: NodeId) -> Result<SimDisk, Inconsistency> {
+        let (choose, mut disk) = (self.choose, self.processes[usize::from(id.0)].disk.clone());
+        if choose.chance(500_000, Stream::Sample, &[5, self.outcome.events]) {
+            disk.crash_power(|unsynced| {
+                let is_lost = choose.chance(500_000, Stream::WriteEffect, &Self::unsynced_key(id, unsynced));
+                if is_lost { Persistence::Lost } else { Persistence::Kept }
+            });
+        } else {
+            disk.crash_process(|_, steps| steps);
+        }
+        if let Ok(Some(action)) = seal(&mut disk, None) {
+            disk.apply_now(action);
+            let config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
+            let opened = Node::open(config, self.blank_service(), 0, Time::ZERO, &mut disk);
+            audit::require(opened.is_err(), "a member starts from a sealed disk")?;
+        }
+        Ok(disk)
+    }
+
+    fn blank_service(&self) -> AnyService {
+        self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone())
+    }
+
+    /// Reads disks for a recovery, and returns the recovery and the owners of its disks. Disks that were wiped, or that
+    /// the cluster has refused, do not open and are left out.
+    fn read_disks(&self, disks: Vec<(NodeId, SimDisk)>) -> Result<(Recovery<AnyService>, NodeSet), Inconsistency> {
+        let config = self.config.as_ref().expect("set before any node starts");
+        let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);
+        for (id, mut disk) in disks {
+            if let Ok(survivor) =
+                SurvivingDisk::read(&config.configuration, &config.options, self.blank_service(), &mut disk)
+                && survivor.identity.bootstrapped.is_some()
+            {
+                let inconsistent =
+                    |why| Inconsistency(format!("the disk of {id} is inconsistent with the others: {why}"));
+                recovery.add(survivor).map_err(inconsistent)?;
+                readable.insert(id);
+            }
+        }
+        Ok((recovery, readable))
+    }
+
+    /// Executes the recovered batches, and compares them and their results with those of the cluster.
+    fn compare_batches(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
         while let Some((index, digest)) = recovery.execute_next() {
             let state = recovery.state().expect("it has just executed a batch");
             let outcome = Outcome { digest, log_time: state.log_time(), state_hash: state.state_hash() };
-            if self.ghost().outcome(index).is_some_and(|executed| executed != outcome) {
+            let ghost = self.ghost();
+            if ghost.chosen(index).is_some_and(|it| it != digest)
+                || ghost.outcome(index).is_some_and(|it| it != outcome)
+            {
                 let text = format!("the state rebuilt from the surviving disks differs from the members' at {index}");
-                return self.report_violation(Oracle::Recovery, text);
+                return Err(Inconsistency(text));
             }
         }
-        if has_quorum && !recovery.is_complete() {
-            let text = "the surviving disks contain a phase 1 quorum, but the recovery is incomplete".to_string();
-            return self.report_violation(Oracle::Recovery, text);
-        }
-        self.check_recovered_state(recovery);
+        Ok(())
     }
 
-    /// A state that recovery reports as complete must contain everything that was chosen.
-    fn check_recovered_state(&mut self, recovery: Recovery<AnyService>) {
-        let (is_complete, chosen) = (recovery.is_complete(), self.ghost().chosen_prefix());
-        if let Ok((state, _)) = recovery.finish()
-            && is_complete
-            && state.applied() < chosen
-        {
-            let text = format!("the rebuilt state ends at {}, but {chosen} was chosen", state.applied());
-            self.report_violation(Oracle::Recovery, text);
+    /// Checks that the members without a sealed disk do not form a phase 2 quorum. A recovery may complete a
+    /// change that the ghost has not seen chosen, so only runs without changes are checked.
+    fn check_missing_disks(&mut self, sealed: NodeSet) -> AuditResult {
+        let has_changes = self.scenario.configurations().is_ok_and(|configurations| configurations.len() > 1);
+        let epoch = self.ghost().epochs().last_range();
+        let others = epoch.draft.members.iter().copied().filter(|id| !sealed.contains(*id)).collect();
+        audit::require(
+            has_changes || !epoch.quorums.phase2(others),
+            "a recovery is complete, but the old cluster can still commit",
+        )
+    }
+
+    /// Declares all missing disks lost, as `--accept-loss` does. The result may have batches that were never chosen.
+    fn accept_loss(&mut self, recovery: &mut Recovery<AnyService>) -> AuditResult {
+        let missing = recovery.missing();
+        if missing.is_empty() {
+            return Ok(());
         }
+        self.outcome.marks.insert(Mark::RebuiltWithLoss);
+        recovery.declare_lost(missing);
+        while let Some((index, digest)) = recovery.execute_next() {
+            audit::require(self.ghost().was_proposed(index, digest), "a recovery with loss continues after a gap")?;
+        }
+        audit::require(!recovery.is_complete(), "a recovery without a quorum is reported as complete")
     }
 }

@@ -366,17 +366,13 @@ fn detects_stable_members_that_need_traffic_to_repair() {
 fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
     world.begin_backup(id);
-    let ClientRequest { tag, body: Body::Admin(Admin::Snapshot { .. }), .. } =
-        world.snapshot_request(id).expect("the member is running")
-    else {
-        unreachable!()
-    };
+    let tag = world.backup.tag();
     let seal = SnapshotSeal { index: Index(9), state_hash: 7, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { seal, revision: Revision(1) }));
     world.on_backup_response(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
     assert_eq!(violated_oracle(&world), None);
     world.on_backup_response(id, &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") });
-    assert_eq!(violated_oracle(&world), Some(Oracle::Application));
+    assert_eq!(violated_oracle(&world), Some(Oracle::Restore));
 }
 
 /// A world in which nothing has happened except that n0 has started.

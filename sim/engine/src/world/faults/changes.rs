@@ -15,9 +15,6 @@ use iosdb_core::{
     message::{Admin, ClientRequest},
 };
 
-/// The tag of all requests to change the configuration.
-const CHANGE_TAG: u64 = 9;
-
 impl Fault for Change {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.request_settings(Target::Node(occurrence.node()), &self.settings)
@@ -77,9 +74,10 @@ impl World {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }
+        let tag = self.requested_changes.record_request(&change);
         self.send_operator_request(
             node,
-            ClientRequest::new(CHANGE_TAG, Admin::ChangeMembers { change: Box::new(change), force }),
+            ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change), force }),
         );
     }
 }

@@ -1,0 +1,46 @@
+//! The flow control of watches: a member sends events only while the watch has credit left.
+//!
+//! The ghost keeps an upper bound of each credit. The bound includes every grant that a member receives, even a
+//! refused one, and subtracts only the events that leave the member.
+
+use super::Finding;
+use crate::oracle::Oracle;
+use iosdb_core::{
+    ConnectionId, NodeId,
+    message::{Body, ClientRequest, ClientResponse},
+};
+use std::collections::BTreeMap;
+
+/// The credit in bytes, by member, connection and tag.
+#[derive(Debug, Default)]
+pub(super) struct Credits(BTreeMap<(NodeId, ConnectionId, u64), i64>);
+
+impl Credits {
+    pub(super) fn on_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
+        let watch = (node, connection, request.tag);
+        match request.body {
+            // A new watch does not inherit the debt of an earlier watch with the same tag.
+            Body::Watch { credit, .. } => {
+                let left = self.0.entry(watch).or_default();
+                *left = (*left).max(0) + i64::from(credit);
+            }
+            Body::WatchCredit { credit } => *self.0.entry(watch).or_default() += i64::from(credit),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        node: NodeId,
+        connection: ConnectionId,
+        response: &ClientResponse,
+    ) -> Result<(), Finding> {
+        let ClientResponse::Events { tag, payload, .. } = response else { return Ok(()) };
+        let Some(left) = self.0.get_mut(&(node, connection, *tag)) else { return Ok(()) };
+        if *left <= 0 && !payload.is_empty() {
+            return Err((Oracle::Audit, format!("{node} sends events to a watch that has no credit")));
+        }
+        *left -= payload.len() as i64;
+        Ok(())
+    }
+}

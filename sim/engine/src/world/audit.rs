@@ -1,0 +1,101 @@
+//! Audits of running members: their counters and tables, their reports, and what they show of configuration changes.
+//!
+//! [`Node::audit`] checks invariants that hold between any two steps, whatever faults have happened. A restart or a new
+//! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
+//! compare a member with the ghost at that member's own index and epoch, so they do not depend on the member's lag.
+
+use super::{World, client_driver::OPERATOR};
+use crate::{choice::Stream, ghost::Ghost, oracle::Oracle, subject::AnyService};
+use iosdb_core::{
+    ConnectionId, Input, Node, NodeId, Options, Output, ReadDisk,
+    audit::{self, AuditResult},
+    message::Report,
+    service::Service,
+};
+
+/// The average number of events between two audits.
+const EVENTS_PER_AUDIT: u64 = 1024;
+
+impl World {
+    /// Runs the checks that are too costly for every event, if they are due.
+    #[inline]
+    pub(super) fn audit_if_due(&mut self) {
+        if self.outcome.events >= self.next_audit_event && !self.is_recording_only() {
+            self.measure_check(World::audit_random_member);
+        }
+    }
+
+    #[cold]
+    fn audit_random_member(&mut self) {
+        let (choose, event) = (self.choose, self.outcome.events);
+        self.next_audit_event = event + choose.between(1, 2 * EVENTS_PER_AUDIT, Stream::Audit, &[event]);
+        self.audit(NodeId(choose.between(0, self.processes.len() as u64 - 1, Stream::Audit, &[event, 1]) as u8));
+        self.rebuild_during_faults();
+    }
+
+    pub(super) fn audit_at_end(&mut self) {
+        let ids: Vec<NodeId> = self.processes.iter().map(|process| process.id).collect();
+        ids.iter().for_each(|id| self.audit(*id));
+        let id = ids[self.choose.between(0, ids.len() as u64 - 1, Stream::Audit, &[]) as usize];
+        if let Err(problem) = self.audit_without_clients(id) {
+            self.report_violation(Oracle::Audit, format!("{id}, after its clients have left: {problem}"));
+        }
+    }
+
+    /// Closes the connections of a copy of a member, and checks that the member keeps nothing for them.
+    fn audit_without_clients(&mut self, id: NodeId) -> AuditResult {
+        let now = self.now();
+        let process = &mut self.processes[usize::from(id.0)];
+        let Some(mut node) = process.node.clone() else { return Ok(()) };
+        let connections = (0..).zip(&self.connections).filter(|(_, it)| it.node == (id, process.incarnation));
+        let closed: Vec<ConnectionId> = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]).collect();
+        let (now, mut outputs) = (process.clock.read(now), Vec::new());
+        closed.iter().for_each(|&connection| node.step(now, Input::ClientClosed { connection }, &mut outputs));
+        // The outputs are not performed, so the files on the disk are left out.
+        node.audit(&[])?;
+        // A member that shuts down closes every connection that it knows. The second request skips the handover.
+        outputs.clear();
+        (0..2).for_each(|_| node.step(now, Input::Shutdown, &mut outputs));
+        let is_remembered =
+            |output: &Output| matches!(output, Output::Close { connection, .. } if closed.contains(connection));
+        audit::require(!outputs.iter().any(is_remembered), "a closed connection is still known")
+    }
+
+    fn audit(&mut self, id: NodeId) {
+        let process = &mut self.processes[usize::from(id.0)];
+        let (Some(node), Some(ghost), Some(config)) = (&process.node, &self.ghost, &self.config) else { return };
+        self.outcome.checks.count(Oracle::Audit);
+        let files = process.disk.files().expect("a simulated disk can be listed");
+        let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
+        match node.audit(&files).and_then(|()| audit_report(node, ghost, &config.options)) {
+            Ok(()) => self.check_requested_changes(id),
+            Err(problem) => self.report_violation(Oracle::Audit, format!("{id}: {problem}")),
+        }
+    }
+}
+
+/// Compares the figures that a member reports to operators with what the ghost knows.
+fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> AuditResult {
+    let Report { status, queued, kept, kept_bytes, lag, usage, .. } = node.report();
+    if let Some(executed) = ghost.outcome(status.applied) {
+        audit::compare("reported state hash", status.state_hash, executed.state_hash)?;
+        audit::compare("reported log time", status.log_time, executed.log_time)?;
+    }
+    let indexes = [status.applied, status.commit_index, status.last.min(ghost.chosen_prefix())];
+    audit::require(indexes.is_sorted(), "the reported indexes contradict each other, or the chosen prefix")?;
+    let lags = status.commit_index.0 - status.applied.0..=ghost.chosen_prefix().0 - status.applied.0;
+    audit::require(lag.is_none_or(|lag| lags.contains(&lag)), "the reported lag is impossible")?;
+    let limits = (options.queue_max as u64, options.length, options.length_bytes);
+    audit::compare("reported limits", (queued.limit, kept.limit, kept_bytes.limit), limits)?;
+    if let Ok(epoch) = ghost.epochs().range_of(node.epoch()) {
+        let in_force = node.in_force();
+        audit::compare("configuration in force", (in_force.first, &in_force.draft), (epoch.first, &epoch.draft))?;
+        audit::compare("reported members", &status.members, &epoch.draft.members)?;
+    }
+    let Some(store) = node.service().store() else { return Ok(()) };
+    let history_bytes = ghost.epochs().range_at_index(status.applied.next()).draft.history_bytes;
+    audit::compare("limit of the history", usage.history.limit, history_bytes)?;
+    audit::compare("reported sizes", (usage.state.used, usage.history.used), (store.size(), store.history_size()))?;
+    audit::compare("reported keys", usage.keys, store.iter().count() as u64)?;
+    audit::compare("reported revision", status.revision, store.revision())
+}

@@ -1,0 +1,136 @@
+//! An operator requests a change that may be unsafe, while some members are unreachable. The guarantees:
+//!
+//! - The change alters what the operator has asked for, and nothing else.
+//! - The leader accepts the change if and only if the reachable members contain both new quorums, and the new disk is
+//!   up to date. Without `force`, these members must contain both quorums even without the new disk.
+//! - A refused change has no effect.
+//! - From the moment at which an accepted change is shown as done, the cluster needs no removed disk. Without `force`
+//!   the cluster does not need the new disk either. No acknowledged write is lost.
+
+use super::{Drill, ELECTION_TIMEOUTS_MAX, MEMBERS_MAX, POLL_INTERVAL, configuration_of};
+use crate::{
+    ghost::Quorums,
+    subject::{AnyService, Random},
+};
+use iosdb_core::{
+    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, Input, NodeId, NodeSet,
+    Options, QuorumSpec, Setting,
+    audit::{self, AuditResult, Inconsistency},
+    journal,
+    message::{Admin, ClientRequest, ClientResponse},
+};
+use iosdb_store::Operation;
+
+/// The machines of the drill when the change is requested.
+struct Situation {
+    leader: NodeId,
+    /// The machines that the leader reaches, and whose disks are up to date.
+    healthy: NodeSet,
+    /// The machine with a new disk, if there is one.
+    joined: NodeSet,
+    edit: Edit,
+}
+
+pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
+    let size = 1 + random.below(MEMBERS_MAX.into()) as u8;
+    let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
+    drill.start_all()?;
+    drill.write(&[Operation::put(b"first", b"value")])?;
+    let members = drill.cluster.ids();
+    let Situation { leader, healthy, joined, mut edit } = prepare(&mut drill, random)?;
+
+    let quorums = [QuorumSpec::Majority, QuorumSpec::NonStrictMajority, QuorumSpec::AllIn, QuorumSpec::OneIn];
+    let (quorum, window) = (random.pick(&quorums[..]).clone(), 1 + random.below(4));
+    let quorum = if random.below(2) == 0 { quorum } else { QuorumSpec::Majority };
+    edit.settings = vec![Setting::Quorum(quorum.clone()), Setting::Window(window)];
+    let members = members.union(edit.add).difference(edit.remove);
+    let old_draft = drill.cluster.configuration.draft().clone();
+    let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window, ..old_draft };
+    let change = match drill.leader()?.roster().edited(&edit) {
+        Ok(Some(change)) => change,
+        other => return audit::require(!joined.difference(healthy).is_empty(), &format!("the edit gives {other:?}")),
+    };
+    audit::compare("edited configuration", (change.epoch, &change.draft), (Epoch(1), &draft))?;
+
+    let is_forced = random.below(2) == 0;
+    let quorums = Quorums::new(&Configuration::new(draft.clone()).expect("these quorum systems suit any members"));
+    let survivors = members.intersection(healthy).difference(if is_forced { NodeSet::EMPTY } else { joined });
+    let is_safe = joined.difference(healthy).is_empty() && quorums.phase1(survivors) && quorums.phase2(survivors);
+    let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: is_forced });
+    drill.cluster.step(leader, Input::Client { connection: ConnectionId(1), request });
+    let response = drill.cluster.last_response.take();
+    let is_accepted = matches!(response, Some(ClientResponse::Done { .. }));
+    let description =
+        format!("a change to {} of {members}, with {healthy} healthy and force={is_forced}", draft.quorum);
+    audit::require(is_accepted == is_safe, &format!("{description}, is answered with {response:?}"))?;
+
+    if is_accepted {
+        wait_until_done(&mut drill, leader, &change)?;
+        drill.cluster.network.retain(|envelope| survivors.contains(envelope.from));
+        drill.cluster.ids().difference(survivors).iter().for_each(|id| drill.cluster.stop(id));
+    }
+    drill.run_for_timeouts(2);
+    drill.write(&[Operation::put(b"third", b"value")])?;
+    let leader = drill.leader()?;
+    audit::compare("epoch", leader.epoch(), Epoch(is_accepted.into()))?;
+    audit::require(!is_accepted || leader.in_force().draft == draft, "another configuration is in force")?;
+    audit::compare("keys after the change", leader.report().usage.keys, 3)?;
+    drill.audit()
+}
+
+/// Makes a minority unreachable, lets a new disk join, and draws the members to add, replace and remove.
+fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsistency> {
+    let (members, roster) = (drill.cluster.ids(), drill.leader()?.roster());
+    let followers: Vec<NodeId> = members.without(roster.node).iter().collect();
+    let failures = (0..random.below(members.len().div_ceil(2) as u64)).map(|_| *random.pick(&followers));
+    let failed: NodeSet = failures.collect();
+    let mut edit = Edit::default();
+    match (random.below(3), failed.iter().next()) {
+        (0, _) => {}
+        (1, Some(id)) => edit.replace = NodeSet::only(id),
+        _ => edit.add = NodeSet::only(NodeId(members.len() as u8)),
+    }
+    if !followers.is_empty() && random.below(2) == 0 {
+        edit.remove = NodeSet::only(*random.pick(&followers)).difference(edit.replace);
+    }
+    let joined = edit.add.union(edit.replace);
+    let everyone = members.union(joined);
+    for id in failed.iter() {
+        if edit.replace.contains(id) || random.below(2) == 0 {
+            drill.cluster.stop(id);
+        } else {
+            drill.cluster.cuts.extend(everyone.iter().flat_map(|other| [(id, other), (other, id)]));
+        }
+    }
+    let mut healthy = members.difference(failed);
+    if let (Some(id), Some(bootstrap)) = (joined.iter().next(), roster.bootstrapped) {
+        drill.run_for_timeouts(1);
+        let actions = journal::format_to_join(id, 100, &drill.cluster.configuration, bootstrap);
+        drill.cluster.replace_disk(id, actions.expect("it is the same cluster"));
+        drill.start(id, AnyService::default())?;
+        drill.run_for_timeouts(1);
+        match random.below(5) {
+            0 => drill.cluster.stop(id),
+            // The leader still hears the new disk, which falls behind.
+            1 => drill.cluster.cuts.extend(members.iter().map(|other| (other, id))),
+            _ => healthy = healthy.with(id),
+        }
+    }
+    drill.write(&[Operation::put(b"second", b"value")])?;
+    drill.run_for_timeouts(3);
+    Ok(Situation { leader: roster.node, healthy, joined, edit })
+}
+
+/// Delivers one message at a time, until `member` shows the change as done.
+fn wait_until_done(drill: &mut Drill, member: NodeId, change: &Change) -> AuditResult {
+    let cluster = &mut drill.cluster;
+    let deadline = cluster.now + cluster.options.election_timeout.times(ELECTION_TIMEOUTS_MAX);
+    while cluster.node(member).is_none_or(|node| node.roster().progress_of(change) != ChangeProgress::Done) {
+        audit::require(cluster.now < deadline, "an accepted change is never done")?;
+        match cluster.network.pop_front() {
+            Some(envelope) => cluster.deliver(envelope),
+            None => cluster.fire_timers(cluster.now + POLL_INTERVAL, cluster.ids()),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the next
+//! 64th index, whatever the quorum system, and no other member stops. In a cluster of two the leader stops, because
+//! nothing shows which state is right.
+
+use super::{Drill, MEMBERS_MAX, configuration_of, encode};
+use crate::{
+    ghost::Quorums,
+    scenario::Cluster,
+    subject::{AnyService, Random},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Fault, LeaseId, NodeId, Options, QuorumSpec, Revision, Span,
+    audit::{self, AuditResult},
+    service::{Access, ApplyContext, Captured, RequestError, Service},
+};
+use iosdb_store::{Operation, Store};
+
+/// The documented distance between two comparisons of the states.
+const INDEXES_PER_COMPARISON: u64 = 64;
+
+const LEASE: LeaseId = LeaseId(7);
+const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
+const PUT: Operation<'static> = Operation::put_with_lease(b"key", b"right", LEASE);
+const READ: Operation<'static> = Operation::get(b"key");
+/// A request, and the request that one member executes instead. Each substitution keeps the revision right, and
+/// changes a different part of the state.
+const SUBSTITUTIONS: [(Operation<'static>, Operation<'static>); 5] = [
+    (PUT, Operation::put_with_lease(b"key", b"wrong", LEASE)),
+    (PUT, Operation::put_with_lease(b"kex", b"right", LEASE)),
+    (PUT, Operation::put(b"key", b"right")),
+    (GRANT, Operation::Grant { lease: LEASE, ttl: Span::secs(3601) }),
+    (READ, Operation::Compact { revision: Revision(1) }),
+];
+
+pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> AuditResult {
+    let configuration = match scenario.initial_members().len() as u8 {
+        members @ 2..=MEMBERS_MAX => configuration_of(members, scenario.quorum.clone()),
+        _ => configuration_of(3, QuorumSpec::Majority),
+    };
+    let (members, quorums) = (configuration.members().to_vec(), Quorums::new(&configuration));
+    let (faulty_member, absent_member) = (*random.pick(&members), *random.pick(&members));
+    let (right, wrong) = *random.pick(&SUBSTITUTIONS);
+    let faulty_store =
+        FaultyStore { store: Store::default(), right_request: encode(&[right]), wrong_request: encode(&[wrong]) };
+    let service = |id: NodeId| match id == faulty_member {
+        true => AnyService::Other(Box::new(faulty_store.clone())),
+        false => AnyService::default(),
+    };
+    let mut drill = Drill::new(configuration, options);
+    members.iter().try_for_each(|id| drill.start(*id, service(*id)))?;
+    drill.leader()?;
+
+    // A member that restarts, or installs a snapshot, must be compared as well.
+    let others = drill.cluster.ids().without(absent_member);
+    let is_absent = drill.is_durable() && quorums.phase1(others) && quorums.phase2(others) && random.below(2) == 0;
+    if is_absent {
+        drill.cluster.stop(absent_member);
+    }
+    // The members agree at an earlier comparison, which must not count for a later one.
+    for _ in 0..random.below(2 * INDEXES_PER_COMPARISON) {
+        drill.write(&[Operation::put(b"other", b"value")])?;
+    }
+    if is_absent {
+        drill.start(absent_member, service(absent_member))?;
+    }
+    drill.run_for_timeouts(2);
+    audit::compare("stopped members, while all states are right", &drill.cluster.observer.faults[..], &[])?;
+
+    if right == PUT {
+        drill.write(&[GRANT])?;
+    }
+    drill.write(&[right])?;
+    let status = drill.leader()?.status();
+    let compared_index = status.applied.0.next_multiple_of(INDEXES_PER_COMPARISON);
+    while drill.cluster.observer.faults.is_empty() && drill.leader()?.applied().0 < compared_index {
+        drill.write(&[Operation::put(b"other", b"value")])?;
+    }
+    drill.run_for_timeouts(1);
+    let wrongly_stopped = drill.cluster.observer.told_to_stop.without(faulty_member);
+    audit::require(wrongly_stopped.is_empty(), "a member with the right state is told to stop")?;
+    let expected = if members.len() == 2 { status.node } else { faulty_member };
+    let stopped = drill.cluster.observer.faults.iter().map(|(id, fault)| (*id, matches!(fault, Fault::State { .. })));
+    audit::compare("members that stop for a wrong state", stopped.collect(), vec![(expected, true)])?;
+    drill.audit()
+}
+
+/// A store that executes `wrong_request` in place of `right_request`.
+#[derive(Clone, Debug)]
+struct FaultyStore {
+    store: Store,
+    right_request: Bytes,
+    wrong_request: Bytes,
+}
+
+impl Service for FaultyStore {
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        if request != self.right_request {
+            return self.store.apply(at, request, reply);
+        }
+        // The reply is right, so that only the store's fingerprint shows the difference.
+        self.store.clone().apply(at, request, reply);
+        self.store.apply(at, &self.wrong_request, &mut Vec::new());
+    }
+
+    fn advance(&mut self, at: &ApplyContext) {
+        self.store.advance(at);
+    }
+
+    fn revision(&self) -> Revision {
+        self.store.revision()
+    }
+
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        self.store.write_brief_reply(reply, brief);
+    }
+
+    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        self.store.query(request, reply);
+    }
+
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
+        self.store.check(access, request)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        self.store.fingerprint()
+    }
+
+    fn snapshot_begin(&mut self) {
+        self.store.snapshot_begin();
+    }
+
+    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
+        self.store.snapshot_next(part)
+    }
+
+    fn snapshot_end(&mut self) {
+        self.store.snapshot_end();
+    }
+
+    fn blank(&self) -> Self {
+        Self { store: self.store.blank(), ..self.clone() }
+    }
+
+    fn restore(&mut self, part: &[u8]) -> bool {
+        self.store.restore(part)
+    }
+}

@@ -1,0 +1,218 @@
+//! Drills: procedures that a small cluster performs after a run, where the right result is known exactly.
+//!
+//! The oracles of a run assume one cluster, whose members have correct states and durable disks, and whose operator
+//! requests only safe changes. A drill breaks one of these assumptions. Its cluster has instant disks and links, and no
+//! faults except those that the drill chooses, so the expected result follows from the drill's own steps.
+//!
+//! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
+//!
+//! Each drill draws its own options, among them the mode of the journal: lazy seals, eager seals, or no persistence.
+
+mod change;
+mod divergence;
+mod restore;
+
+pub(super) use restore::{Backup, filter_backup};
+
+use super::{World, addresses_of};
+use crate::{
+    choice::Stream,
+    coverage::Mark,
+    oracle::Oracle,
+    scenario::Cluster,
+    subject::{AnyService, Random},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Configuration, ConfigurationDraft, Fault, Input, Node, NodeConfig, NodeId, NodeSet, NodeStep, Options, Output,
+    Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId, Span, StepObserver,
+    audit::{self, AuditResult, Inconsistency},
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
+};
+use iosdb_store::Operation;
+
+/// Probabilities, per million, of the drills. A restore needs a run that has produced a backup.
+const RESTORE_PPM: u32 = 100_000;
+const CHANGE_PPM: u32 = 50_000;
+const DIVERGENCE_PPM: u32 = 25_000;
+
+/// The maximum number of members in a drill's cluster.
+const MEMBERS_MAX: u8 = 5;
+/// How often a drill looks for a leader, and how many election timeouts it waits for one.
+const POLL_INTERVAL: Span = Span::millis(10);
+const ELECTION_TIMEOUTS_MAX: u64 = 40;
+
+impl World {
+    pub(super) fn run_drills(&mut self) {
+        if self.subject.is_some() {
+            return;
+        }
+        let choose = self.choose;
+        let draw = |ppm, number: u32| {
+            choose.chance(ppm, Stream::Drill, &[number.into()]).then(|| Random::new(choose, u8::MAX, number))
+        };
+        if let (Some(backup), Some(mut random)) = (self.latest_backup.take(), draw(RESTORE_PPM, 0)) {
+            self.outcome.marks.insert(Mark::BackupRestored);
+            self.record_drill(Oracle::Restore, restore::run(backup, &mut random));
+        }
+        if let Some(mut random) = draw(CHANGE_PPM, 1) {
+            let options = self.draw_options(&mut random);
+            self.record_drill(Oracle::Change, change::run(options, &mut random));
+        }
+        if let Some(mut random) = draw(DIVERGENCE_PPM, 2) {
+            let options = self.draw_options(&mut random);
+            self.record_drill(Oracle::Divergence, divergence::run(&self.scenario.cluster, options, &mut random));
+        }
+    }
+
+    fn draw_options(&mut self, random: &mut Random) -> Options {
+        let mut options = durable_options(random);
+        if random.below(3) == 0 {
+            self.outcome.marks.insert(Mark::WithoutPersistence);
+            options.journal.persistence = Persistence::None;
+        }
+        options
+    }
+
+    fn record_drill(&mut self, oracle: Oracle, result: AuditResult) {
+        self.outcome.checks.count(oracle);
+        if let Err(problem) = result {
+            self.report_violation(oracle, format!("in a drill after the run, {problem}"));
+        }
+    }
+}
+
+fn durable_options(random: &mut Random) -> Options {
+    let mut options = Cluster::default().options;
+    options.heartbeat = Span::millis(100);
+    options.journal.seal = *random.pick(&[Seal::Lazy, Seal::Eager]);
+    options.length = *random.pick(&[64, options.length]);
+    options.snapshot_interval = *random.pick(&[32, options.snapshot_interval]);
+    options.snapshot_block = *random.pick(&[512, options.snapshot_block]);
+    options.addresses = (0..=MEMBERS_MAX).map(|id| (NodeId(id), addresses_of(NodeId(id)))).collect();
+    options
+}
+
+fn configuration_of(members: u8, quorum: QuorumSpec) -> Configuration {
+    let draft = ConfigurationDraft { members: (0..members).map(NodeId).collect(), quorum, ..Default::default() };
+    Configuration::new(draft).expect("the quorum system suits the members")
+}
+
+fn encode(operations: &[Operation<'_>]) -> Bytes {
+    iosdb_store::encode(operations).expect("the requests of a drill are valid")
+}
+
+/// What the members of a drill have done.
+#[derive(Default)]
+struct Observer {
+    faults: Vec<(NodeId, Fault)>,
+    /// The members that a leader has told to stop, because their state differs.
+    told_to_stop: NodeSet,
+    has_used_disk: bool,
+}
+
+impl StepObserver for Observer {
+    fn observe(&mut self, step: &NodeStep<'_>) {
+        for output in step.outputs {
+            match output {
+                Output::Fence(fault) => self.faults.push((step.node, fault.clone())),
+                Output::Send { to, message: PeerMessage::Diverged { .. } } => {
+                    self.told_to_stop = self.told_to_stop.union(*to)
+                }
+                Output::Disk { .. } => self.has_used_disk = true,
+                _ => {}
+            }
+        }
+    }
+}
+
+/// A cluster and its only client.
+struct Drill {
+    cluster: RamCluster<AnyService, Observer>,
+    /// The client's session, and its last sequence number.
+    session: Option<(SessionId, Sequence)>,
+    /// The time of day on all machines, in nanoseconds since 1970.
+    unix_ns: u64,
+}
+
+impl Drill {
+    /// A cluster with formatted disks, whose members are down.
+    fn new(configuration: Configuration, options: Options) -> Self {
+        let cluster = RamCluster::formatted(configuration, options, AnyService::default(), Observer::default());
+        Self { cluster, session: None, unix_ns: 0 }
+    }
+
+    fn is_durable(&self) -> bool {
+        self.cluster.options.journal.persistence == Persistence::Durable
+    }
+
+    fn start(&mut self, id: NodeId, service: AnyService) -> AuditResult {
+        let cluster = &mut self.cluster;
+        let (configuration, options, now) = (cluster.configuration.clone(), cluster.options.clone(), cluster.now);
+        let member = cluster.member(id);
+        member.pending.clear();
+        let node =
+            Node::open(NodeConfig { node: id, configuration, options }, service, id.0.into(), now, &mut member.disk);
+        member.node = Some(node.map_err(|error| Inconsistency(format!("{id} does not open: {error}")))?);
+        cluster.step(id, Input::TimeOfDay { unix_ns: self.unix_ns });
+        for peer in cluster.ids().without(id).iter() {
+            if cluster.node(peer).is_some() {
+                cluster.step(id, Input::Link { peer, up: true });
+                cluster.step(peer, Input::Link { peer: id, up: true });
+            }
+        }
+        Ok(())
+    }
+
+    fn start_all(&mut self) -> AuditResult {
+        self.cluster.ids().iter().try_for_each(|id| self.start(id, AnyService::default()))
+    }
+
+    fn run_for_timeouts(&mut self, election_timeouts: u64) {
+        self.cluster.run_for(self.cluster.options.election_timeout.times(election_timeouts));
+    }
+
+    /// Waits until a member leads.
+    fn leader(&mut self) -> Result<&Node<AnyService>, Inconsistency> {
+        let deadline = self.cluster.now + self.cluster.options.election_timeout.times(ELECTION_TIMEOUTS_MAX);
+        let leads = |node: &&Node<AnyService>| node.status().role == Role::Leader;
+        while self.cluster.now < deadline && !self.cluster.nodes().any(|node| leads(&node)) {
+            self.cluster.run_for(POLL_INTERVAL);
+        }
+        self.cluster.nodes().find(leads).ok_or_else(|| Inconsistency("no member leads".into()))
+    }
+
+    /// Sends a request to the leader.
+    fn request(&mut self, body: impl Into<Body>) -> Result<ClientResponse, Inconsistency> {
+        let leader = self.leader()?.status().node;
+        let response = self.cluster.request(leader, ClientRequest::new(1, body.into()));
+        response.ok_or_else(|| Inconsistency("the leader does not answer".into()))
+    }
+
+    /// Executes a write, and returns its revision and its reply.
+    fn write(&mut self, operations: &[Operation<'_>]) -> Result<(Revision, Bytes), Inconsistency> {
+        let (session, acked) = match self.session {
+            Some(session) => session,
+            None => match self.request(Body::Register)? {
+                ClientResponse::Registered { session, .. } => (session, Sequence(0)),
+                other => return Err(Inconsistency(format!("a registration is answered with {other}"))),
+            },
+        };
+        let (sequence, payload) = (Sequence(acked.0 + 1), encode(operations));
+        self.session = Some((session, sequence));
+        match self.request(Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })? {
+            ClientResponse::Written { revision, payload, .. } => Ok((revision, payload)),
+            other => Err(Inconsistency(format!("a write is answered with {other}"))),
+        }
+    }
+
+    /// Audits the members that still run.
+    fn audit(&mut self) -> AuditResult {
+        audit::compare("use of the disk", self.cluster.observer.has_used_disk, self.is_durable())?;
+        self.cluster.members.iter_mut().try_for_each(|member| {
+            let files = member.disk.files().expect("a disk in memory can be listed");
+            let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
+            member.node.as_ref().map_or(Ok(()), |node| node.audit(&files))
+        })
+    }
+}

@@ -1,0 +1,335 @@
+//! A new cluster is restored from a backup of the run. Its client writes, takes a backup, and writes more.
+//! That backup is restored twice, and the same client returns each time. The guarantees of `docs/backup.md`:
+//!
+//! - A backup has no overwritten value, neither in the history nor in a cached reply.
+//! - Members with different states form no cluster, and no member serves a read before the cluster has started.
+//! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
+//! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
+//! - Revisions, lease ids and session ids are above all that were issued before, even after the backup.
+//! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
+
+use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
+use crate::subject::{AnyService, Random};
+use iosdb_core::{
+    ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span,
+    audit::{self, AuditResult, Inconsistency},
+    backup::{Restoration, RestoredLeases},
+    message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
+    service::{Machine, Restorer, Service},
+};
+use iosdb_store::{
+    BackupFilter, ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch,
+};
+use std::collections::BTreeMap;
+
+/// The time of the first restore, in microseconds since 1970: later than any clock of the run.
+const FIRST_RESTORE_MICROS: u64 = 1_900_000_000_000_000;
+const MICROS_BETWEEN_RESTORES: u64 = 60_000_000;
+/// An implausible clock, and a plausible one that is behind the backup.
+const WRONG_CLOCK_MICROS: [u64; 2] = [0, FIRST_RESTORE_MICROS - MICROS_BETWEEN_RESTORES];
+const LONG_TTL: Span = Span::secs(3600);
+
+/// The state in a backup, and the contents that it must have.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    state: Machine<AnyService>,
+    contents: Contents,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Contents {
+    entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
+    /// The time to live of each lease.
+    leases: BTreeMap<LeaseId, Span>,
+}
+
+/// What the client knows of earlier clusters.
+#[derive(Default)]
+struct OldClient {
+    clusters: Vec<ClusterId>,
+    session: Option<(SessionId, Sequence)>,
+    revision: Revision,
+    /// The highest revision, lease id or session id.
+    highest_number: u64,
+}
+
+impl Backup {
+    /// A backup with this state, which must have the keys and leases of `original`. `None` for another service.
+    pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
+        Some(Self { state, contents: Contents::of(original.service().store()?) })
+    }
+
+    pub fn check(&self) -> AuditResult {
+        let contents = self.state.service().store().map(Contents::of);
+        audit::require(contents.as_ref() == Some(&self.contents), "a backup has other keys or leases than its cluster")
+    }
+}
+
+/// Reduces the blocks of a snapshot to a backup, as `ios backup` does, and reads the backup into the state `blank`.
+pub fn filter_backup<'b>(
+    blocks: impl Iterator<Item = &'b [u8]>,
+    index: Index,
+    blank: Machine<AnyService>,
+) -> Result<Machine<AnyService>, Inconsistency> {
+    let invalid = |_| Inconsistency("a backup cannot be read".into());
+    let (mut filter, mut restorer) = (BackupFilter::default(), Restorer::begin_foreign(blank));
+    for block in blocks {
+        filter.feed(block).and_then(|kept| restorer.feed(&kept)).map_err(invalid)?;
+    }
+    let state = filter.finish().and_then(|_| restorer.finish_backup(index)).map_err(invalid)?;
+    let history_bytes = state.service().store().map_or(0, Store::history_size);
+    audit::compare("sessions and bytes of history in a backup", (state.sessions(), history_bytes), (0, 0))?;
+    Ok(state)
+}
+
+impl Contents {
+    /// The unexpired leases of a store, and the keys that do not belong to an expired one.
+    fn of(store: &Store) -> Self {
+        let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
+        let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
+        let mut contents = Self { entries: entries.collect(), leases: store.leases().filter_map(ttl).collect() };
+        contents.remove_orphans();
+        contents
+    }
+
+    fn remove_orphans(&mut self) {
+        self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
+    }
+
+    /// Gives the leases the ids of `other`, in the same order.
+    fn with_lease_ids_of(mut self, other: &Self) -> Self {
+        let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
+        let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);
+        self.entries.values_mut().for_each(|(_, metadata)| metadata.lease = new_id(metadata.lease));
+        self.leases = self.leases.into_iter().map(|(id, ttl)| (new_id(id), ttl)).collect();
+        self
+    }
+}
+
+fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
+    let mut reply = Vec::new();
+    store.query(&encode(&[operation]), &mut reply);
+    reply
+}
+
+fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
+    outcomes.into_iter().next()
+}
+
+/// The time to live of a lease, and the time that is left.
+fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
+    match first_outcome(&query(store, Operation::ShowLease { lease, keys: false }))? {
+        OperationReply::Lease { ttl, left, .. } => Some((ttl, left)),
+        _ => None,
+    }
+}
+
+pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
+    let revision = backup.state.revision();
+    let mut old_client = OldClient { revision, highest_number: revision.0, ..OldClient::default() };
+    for generation in 0..3 {
+        // Only the clock keeps two restores of one backup apart. So no restore follows one with a wrong clock.
+        let is_clock_wrong = generation == 1 && random.below(3) == 0 || revision.0 >= FIRST_RESTORE_MICROS;
+        let micros = if is_clock_wrong {
+            *random.pick(&WRONG_CLOCK_MICROS)
+        } else {
+            FIRST_RESTORE_MICROS + generation * MICROS_BETWEEN_RESTORES
+        };
+        let leases = *random.pick(&[RestoredLeases::Keep, RestoredLeases::Keep, RestoredLeases::Drop]);
+        let mut drill = restore(&backup, leases, micros, random)?;
+        let mut contents = check_contents(&mut drill, &backup.contents, leases, &old_client)?;
+        check_old_client(&mut drill, &backup.contents, &old_client)?;
+        for lease in std::mem::take(&mut contents.leases).into_keys() {
+            drill.write(&[Operation::Revoke { lease }])?;
+        }
+        contents.remove_orphans();
+        if generation == 0 {
+            backup = write_and_back_up(&mut drill, &mut contents)?;
+        }
+        write_after_backup(&mut drill, &mut contents, &mut old_client)?;
+        if is_clock_wrong {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Restores a cluster of one to three members, and waits for its start.
+fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Random) -> Result<Drill, Inconsistency> {
+    let configuration = configuration_of(1 + random.below(3) as u8, QuorumSpec::Majority);
+    let mut drill = Drill::new(configuration.clone(), durable_options(random));
+    drill.unix_ns = micros * 1000;
+    let members = drill.cluster.ids();
+    let mut format = |drill: &mut Drill, id: NodeId, leases| {
+        let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
+        drill.cluster.stop(id);
+        drill.cluster.replace_disk(id, restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?);
+        Ok::<(), Inconsistency>(())
+    };
+    if members.len() == 2 && !backup.contents.leases.is_empty() {
+        format(&mut drill, NodeId(0), RestoredLeases::Keep)?;
+        format(&mut drill, NodeId(1), RestoredLeases::Drop)?;
+        drill.start_all()?;
+        drill.run_for_timeouts(3);
+        let is_refused = drill.cluster.nodes().all(|node| node.status().cluster.is_none());
+        audit::require(is_refused, "members with different states form a cluster")?;
+    }
+    members.iter().try_for_each(|id| format(&mut drill, id, leases))?;
+    drill.start_all()?;
+    if drill.cluster.node(NodeId(0)).is_some_and(|node| node.origin().is_waiting()) {
+        let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"key")]) };
+        let response = drill.cluster.request(NodeId(0), ClientRequest::new(1, read));
+        audit::require(refusal(response) == Some(Refusal::NotReady), "a read is served before the start")?;
+    }
+    let revision = drill.leader()?.status().revision;
+    if random.below(2) == 0 {
+        // The start must not depend on the clocks after a restart.
+        members.iter().for_each(|id| drill.cluster.stop(id));
+        drill.unix_ns += 1_000_000_000;
+        drill.start_all()?;
+        audit::compare("revision after a restart", drill.leader()?.status().revision, revision)?;
+    }
+    Ok(drill)
+}
+
+fn refusal(response: Option<ClientResponse>) -> Option<Refusal> {
+    let Some(ClientResponse::Refused { refusal, .. }) = response else { return None };
+    Some(refusal)
+}
+
+fn store_of(drill: &mut Drill) -> Result<&Store, Inconsistency> {
+    Ok(drill.leader()?.service().store().expect("the members of this drill run the store"))
+}
+
+/// Checks the keys and leases of a cluster that has just started, and returns them.
+fn check_contents(
+    drill: &mut Drill,
+    old: &Contents,
+    leases: RestoredLeases,
+    old_client: &OldClient,
+) -> Result<Contents, Inconsistency> {
+    let store = store_of(drill)?;
+    let (found, mut expected) = (Contents::of(store), old.clone());
+    if leases == RestoredLeases::Drop {
+        expected.leases.clear();
+        expected.remove_orphans();
+    }
+    audit::compare("restored keys", store.len(), expected.entries.len())?;
+    audit::require(found == expected.with_lease_ids_of(&found), "the restored keys or leases differ from the backup")?;
+    audit::require(store.revision().0 > old_client.highest_number, "a restored cluster repeats a revision")?;
+    for (lease, ttl) in &found.leases {
+        audit::require(
+            lease.0 > old_client.highest_number && !old.leases.contains_key(lease),
+            "a lease has an old id",
+        )?;
+        // Log time has passed only since each of at most two elections, until the drill noticed the leader.
+        let is_full = lease_times(store, *lease).is_some_and(|(_, left)| left + POLL_INTERVAL.times(2) >= *ttl);
+        audit::require(is_full, "a restored lease lacks its full time to live")?;
+    }
+    Ok(found)
+}
+
+/// Lets the client of the previous cluster use its session, its leases and its last revision.
+fn check_old_client(drill: &mut Drill, old: &Contents, old_client: &OldClient) -> AuditResult {
+    let cluster = drill.leader()?.status().cluster;
+    audit::require(cluster.is_some_and(|id| !old_client.clusters.contains(&id)), "a restored cluster has an old id")?;
+    let store = store_of(drill)?;
+    audit::require(old.leases.keys().all(|lease| lease_times(store, *lease).is_none()), "an old lease id is valid")?;
+    let read = query(store, Operation::Range(Range { at: old_client.revision, ..Range::new(Keys::ALL) }));
+    let is_compacted = matches!(Reply::decode(&read), Ok(Reply::Refused(ExecutionError::Compacted(_))));
+    audit::require(is_compacted, "an old revision can be read")?;
+    let watch =
+        Body::Watch { from: old_client.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
+    let is_compacted = matches!(refusal(drill.request(watch).ok()), Some(Refusal::Compacted { .. }));
+    audit::require(is_compacted, "a watch continues from an old revision")?;
+    // The new session exists first, so that a repeated id would be noticed.
+    drill.write(&[Operation::get(b"key")])?;
+    let is_new = drill.session.is_some_and(|(session, _)| session.index.0 > old_client.highest_number);
+    audit::require(is_new, "a restored cluster repeats a session id")?;
+    let Some((session, _)) = old_client.session else { return Ok(()) };
+    audit::compare(
+        "answer to an old session",
+        refusal(drill.request(Body::KeepAlive { session }).ok()),
+        Some(Refusal::Expired),
+    )
+}
+
+fn put(drill: &mut Drill, contents: &mut Contents, key: &[u8], value: &[u8], lease: LeaseId) -> AuditResult {
+    let (revision, _) = drill.write(&[Operation::put_with_lease(key, value, lease)])?;
+    let (created, version) = contents.entries.get(key).map_or((revision, 0), |(_, it)| (it.created, it.version));
+    let metadata = Metadata { created, modified: revision, version: version + 1, lease };
+    contents.entries.insert(key.to_vec(), (value.to_vec(), metadata));
+    Ok(())
+}
+
+fn grant(drill: &mut Drill, contents: &mut Contents, ttl: Span) -> Result<LeaseId, Inconsistency> {
+    let (_, reply) = drill.write(&[Operation::Grant { lease: LeaseId::NONE, ttl }])?;
+    let Some(OperationReply::Granted { lease, .. }) = first_outcome(&reply) else {
+        return Err(Inconsistency("a lease is refused".into()));
+    };
+    contents.leases.insert(lease, ttl);
+    Ok(lease)
+}
+
+/// Writes keys, leases, history and an alarm, and takes a backup.
+fn write_and_back_up(drill: &mut Drill, contents: &mut Contents) -> Result<Backup, Inconsistency> {
+    let (first, second) = (grant(drill, contents, LONG_TTL)?, grant(drill, contents, LONG_TTL.times(2))?);
+    grant(drill, contents, LONG_TTL.times(3))?;
+    for (key, lease) in [(&b"lock/a"[..], second), (b"lock/b", first), (b"lock/c", second)] {
+        put(drill, contents, key, b"holder", lease)?;
+    }
+    put(drill, contents, b"drill", b"overwritten", LeaseId::NONE)?;
+    put(drill, contents, b"drill", b"value", LeaseId::NONE)?;
+    // The leases use up some of their time.
+    drill.run_for_timeouts(1);
+    let alarm = Alarm { member: 0, kind: AlarmKind::NoSpace };
+    drill.write(&[Operation::Alarm { alarm, is_active: true }])?;
+
+    let above = drill.leader()?.applied();
+    drill.request(Admin::Snapshot { above })?;
+    let ClientResponse::Snapshot { snapshot: Some(snapshot), .. } = drill.request(Admin::Snapshot { above })? else {
+        return Err(Inconsistency("the leader takes no snapshot".into()));
+    };
+    let (DurableSnapshot { seal, .. }, mut blocks) = (*snapshot, Vec::new());
+    for number in 0..seal.blocks() {
+        match drill.request(Admin::SnapshotBlock { seal, number })? {
+            ClientResponse::SnapshotBlock { payload, .. } => blocks.push(payload),
+            other => return Err(Inconsistency(format!("a request for a block is answered with {other}"))),
+        }
+    }
+    drill.write(&[Operation::Alarm { alarm, is_active: false }])?;
+    let blank = Machine::new(AnyService::default(), drill.cluster.configuration.session_ttl());
+    let state = filter_backup(blocks.iter().map(|block| &block[..]), seal.index, blank)?;
+    let backup = Backup { state, contents: contents.clone() };
+    backup.check().map(|()| backup)
+}
+
+/// Issues more numbers, which no later cluster may repeat. Checks that the restored entries have become history.
+fn write_after_backup(drill: &mut Drill, contents: &mut Contents, old_client: &mut OldClient) -> AuditResult {
+    let (revision, before) = (store_of(drill)?.revision(), contents.entries.clone());
+    let lease = grant(drill, contents, TTL_MIN)?;
+    audit::require(lease.0 > old_client.highest_number, "a restored cluster repeats a lease id")?;
+    drill.run_for_timeouts(1);
+    audit::require(lease_times(store_of(drill)?, lease).is_none(), "a lease of a restored cluster does not expire")?;
+    contents.leases.remove(&lease);
+    for key in [&b"new"[..]].into_iter().chain(before.keys().take(4).map(Vec::as_slice)) {
+        put(drill, contents, key, b"after the backup", LeaseId::NONE)?;
+    }
+    let store = store_of(drill)?;
+    audit::require(Contents::of(store) == *contents, "a restored cluster executes writes wrongly")?;
+    for (key, (value, metadata)) in &before {
+        let reply = query(store, Operation::Range(Range { at: revision, ..Range::new(Keys::One(key)) }));
+        let Some(OperationReply::Found(found)) = first_outcome(&reply) else {
+            return Err(Inconsistency("a revision of the restored cluster cannot be read".into()));
+        };
+        let is_right = found.first().is_some_and(|pair| (pair.value, pair.metadata) == (value, *metadata));
+        audit::require(is_right, "the history of a restored cluster is wrong")?;
+    }
+    let status = drill.leader()?.status();
+    old_client.clusters.extend(status.cluster);
+    (old_client.session, old_client.revision) = (drill.session, status.revision);
+    old_client.highest_number =
+        status.revision.0.max(lease.0).max(drill.session.map_or(0, |(session, _)| session.index.0));
+    drill.audit()
+}

@@ -1,0 +1,78 @@
+//! The guarantees that an operator gets about a configuration change, compared with the changes that the ghost has seen
+//! chosen. Being chosen is a fact about the past, so no fault can make a correct answer wrong.
+//!
+//! - A change that was refused every time never takes effect.
+//! - A change is shown as done only if its configuration is in force. If the change lists disks, the new epoch has
+//!   also chosen an entry, so that removed disks may be destroyed.
+//! - A change is shown as lost only if another change has begun its epoch.
+
+use super::World;
+use crate::{ghost::Ghost, oracle::Oracle};
+use iosdb_core::{Batch, Change, ChangeProgress, NodeId, Roster};
+
+/// The tag of the first change. Each different change has its own tag.
+const FIRST_TAG: u64 = 1 << 32;
+
+/// The changes that operators have requested, in the order of their tags.
+#[derive(Debug, Default)]
+pub struct RequestedChanges(Vec<RequestedChange>);
+
+#[derive(Debug)]
+struct RequestedChange {
+    change: Change,
+    unrefused_requests: u64,
+}
+
+impl RequestedChanges {
+    /// Records a request, and returns its tag.
+    pub fn record_request(&mut self, change: &Change) -> u64 {
+        let position = self.0.iter().position(|requested| requested.change == *change).unwrap_or_else(|| {
+            self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 0 });
+            self.0.len() - 1
+        });
+        self.0[position].unrefused_requests += 1;
+        FIRST_TAG + position as u64
+    }
+
+    pub fn record_refusal(&mut self, tag: u64) {
+        self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
+    }
+}
+
+impl RequestedChange {
+    fn contradiction(&self, roster: &Roster, ghost: &Ghost) -> Option<&'static str> {
+        let Self { change, unrefused_requests } = self;
+        let chosen = ghost.epochs().range_of(change.epoch).ok().and_then(|epoch| epoch.change_digest);
+        let has_taken_effect = chosen == Some(Batch::change(change).digest());
+        if has_taken_effect && *unrefused_requests == 0 {
+            return Some("was refused, and has taken effect");
+        }
+        match roster.progress_of(change) {
+            ChangeProgress::Done => {
+                let epoch = ghost.epochs().range_of(roster.in_force.epoch).ok()?;
+                let is_safe = change.disks.is_empty() || ghost.chosen_prefix() >= epoch.first;
+                (chosen.is_none() || epoch.draft != change.draft || !is_safe).then_some("is shown as done too early")
+            }
+            ChangeProgress::Lost => (has_taken_effect || chosen.is_none()).then_some("is wrongly shown as lost"),
+            ChangeProgress::Pending | ChangeProgress::Unknown => None,
+        }
+    }
+}
+
+impl World {
+    /// Checks every requested change against the roster of a member.
+    pub(super) fn check_requested_changes(&mut self, id: NodeId) {
+        let (Some(node), Some(ghost)) = (&self.processes[usize::from(id.0)].node, &self.ghost) else { return };
+        if self.requested_changes.0.is_empty() {
+            return;
+        }
+        self.outcome.checks.count(Oracle::Change);
+        let roster = node.roster();
+        let mut changes = self.requested_changes.0.iter();
+        if let Some((epoch, problem)) =
+            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&roster, ghost)?)))
+        {
+            self.report_violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
+        }
+    }
+}
