@@ -165,7 +165,7 @@ pub enum ChangeProgress {
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
-    /// Later changes have been made, so the roster no longer shows whether this change took effect.
+    /// The roster does not show whether this change took effect, usually because later changes have been made.
     Unknown,
 }
 
@@ -207,17 +207,22 @@ impl Roster {
             _ if epoch < change.epoch => ChangeProgress::Pending,
             true if change.disks.is_empty() || self.commit_index >= first => ChangeProgress::Done,
             true => ChangeProgress::Pending,
-            false if epoch == change.epoch => ChangeProgress::Lost,
+            // Level and addresses prove nothing: a member that has lost its snapshot knows neither until its repair.
+            false if epoch == change.epoch && !self.has_settings_and_disks_of(change) => ChangeProgress::Lost,
             false => ChangeProgress::Unknown,
         }
     }
 
     /// Whether the configuration in force is that of `change`. The roster may have additional addresses.
     pub fn shows(&self, change: &Change) -> bool {
-        let Change { draft, disks, addresses, .. } = self.as_change();
+        let addresses = self.as_change().addresses;
         let has_addresses = change.addresses.iter().zip(addresses).all(|(wanted, shown)| wanted.or(&shown) == shown);
-        let has_disks = change.disks.is_empty() || disks == change.disks;
-        draft == change.draft && has_disks && has_addresses && self.level >= change.level
+        self.has_settings_and_disks_of(change) && has_addresses && self.level >= change.level
+    }
+
+    fn has_settings_and_disks_of(&self, change: &Change) -> bool {
+        let Change { draft, disks, .. } = self.as_change();
+        draft == change.draft && (change.disks.is_empty() || disks == change.disks)
     }
 
     fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
