@@ -142,7 +142,7 @@ impl<S: Service> Node<S> {
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if self.replica.has_lost_state() => {
                 Err(Refusal::NotReady)
             }
-            Admin::Snapshot { above } => self.snapshot_above(above).map(|seal| Some(self.snapshot_response(tag, seal))),
+            Admin::Snapshot { above } => self.snapshot_above(above).map(|it| Some(self.snapshot_response(tag, it))),
             Admin::SnapshotBlock { seal, number } => {
                 self.request_block(out, BlockRequest { connection, tag, seal, number })
             }

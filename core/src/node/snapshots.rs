@@ -172,11 +172,15 @@ impl<S: Service> Node<S> {
 
     // ---- Snapshot downloads by clients.
 
+    /// The snapshot that this node offers for a backup.
+    pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
+        self.journal.snapshot().map(|&seal| DurableSnapshot { seal, revision: self.durable_snapshot_revision })
+    }
+
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
-        let newest = self.journal.snapshot().copied();
-        if newest != Some(block.seal) || block.number >= block.seal.blocks() {
-            return Ok(Some(self.snapshot_response(block.tag, newest)));
+        if self.journal.snapshot() != Some(&block.seal) || block.number >= block.seal.blocks() {
+            return Ok(Some(self.snapshot_response(block.tag, self.durable_snapshot())));
         }
         if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, out) {
             return Err(Refusal::OVERLOADED);
@@ -188,8 +192,8 @@ impl<S: Service> Node<S> {
 
     /// Returns the newest snapshot if it covers everything up to `above`. Otherwise returns `None`, and the next step
     /// starts to take such a snapshot.
-    pub(super) fn snapshot_above(&mut self, above: Index) -> Result<Option<SnapshotSeal>, Refusal> {
-        let newest = self.journal.snapshot().copied().filter(|seal| seal.index >= above);
+    pub(super) fn snapshot_above(&mut self, above: Index) -> Result<Option<DurableSnapshot>, Refusal> {
+        let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= above);
         if newest.is_some() {
             return Ok(newest);
         }
@@ -206,8 +210,8 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    pub(super) fn snapshot_response(&self, tag: u64, newest: Option<SnapshotSeal>) -> ClientResponse {
-        let snapshot = newest.map(|seal| Box::new(DurableSnapshot { seal, revision: self.durable_snapshot_revision }));
+    pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
+        let snapshot = newest.map(Box::new);
         ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(0, |seal| seal.length) }
     }
 
@@ -230,7 +234,7 @@ impl<S: Service> Node<S> {
                 BlockRead::Failed => {
                     ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED }
                 }
-                BlockRead::Damaged => self.snapshot_response(tag, self.journal.snapshot().copied()),
+                BlockRead::Damaged => self.snapshot_response(tag, self.durable_snapshot()),
             };
             out.push(Output::Reply { connection, response });
         }

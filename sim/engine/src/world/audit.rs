@@ -4,12 +4,13 @@
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
 //! compare a member with the ghost at that member's own index and epoch, so they do not depend on the member's lag.
 
-use super::{World, client_driver::OPERATOR};
+use super::{World, client_driver::OPERATOR, model_check::ModelCheck};
 use crate::{choice::Stream, ghost::Ghost, oracle::Oracle, subject::AnyService};
 use iosdb_core::{
     ConnectionId, Input, Node, NodeId, Options, Output, ReadDisk,
     audit::{self, AuditResult},
-    message::Report,
+    backup::Origin,
+    message::{DurableSnapshot, Report},
     service::Service,
 };
 
@@ -67,7 +68,8 @@ impl World {
         self.outcome.checks.count(Oracle::Audit);
         let files = process.disk.files().expect("a simulated disk can be listed");
         let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
-        match node.audit(&files).and_then(|()| audit_report(node, ghost, &config.options)) {
+        let result = node.audit(&files).and_then(|()| audit_report(node, ghost, &config.options));
+        match result.and_then(|()| audit_offered_snapshot(node, &self.model_check)) {
             Ok(()) => self.check_requested_changes(id),
             Err(problem) => self.report_violation(Oracle::Audit, format!("{id}: {problem}")),
         }
@@ -98,4 +100,19 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
     audit::compare("reported sizes", (usage.state.used, usage.history.used), (store.size(), store.history_size()))?;
     audit::compare("reported keys", usage.keys, store.iter().count() as u64)?;
     audit::compare("reported revision", status.revision, store.revision())
+}
+
+/// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong one.
+fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
+    let Some(DurableSnapshot { seal, revision }) = node.durable_snapshot() else { return Ok(()) };
+    // The model has no revision for another service, or for a restored state before its start entry.
+    let is_modelled = match node.origin() {
+        Origin::Empty => true,
+        Origin::Waiting { .. } => false,
+        Origin::Started { index, .. } => seal.index >= index,
+    };
+    if !is_modelled || node.service().store().is_none() {
+        return Ok(());
+    }
+    audit::compare("announced revision of the snapshot", revision, model_check.revision_at(seal.index))
 }

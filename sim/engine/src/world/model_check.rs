@@ -69,6 +69,11 @@ impl ModelCheck {
         self.states.last().expect("there is an initial state").0
     }
 
+    /// The store's revision after the batch at `index`, which some member has executed.
+    pub fn revision_at(&self, index: Index) -> Revision {
+        self.states_during((index, index)).next().expect("there is an initial state").revision
+    }
+
     /// The states that a member passes through while its applied index moves from `one` to `other`, both included.
     fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
         let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;

@@ -15,7 +15,7 @@ use iosdb_core::{
     audit::{self, AuditResult, Inconsistency},
     backup::{Restoration, RestoredLeases},
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
-    service::{Machine, Restorer, Service},
+    service::{Machine, Restorer, Service, StampFilter},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch,
@@ -163,8 +163,11 @@ fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Ra
     let members = drill.cluster.ids();
     let mut format = |drill: &mut Drill, id: NodeId, leases| {
         let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
+        let restoration = restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?;
+        // An old view would stop log time only if the first new view had the same number, which is too rare to observe.
+        audit::compare("stamp filter of a restored state", restoration.state().counting(), StampFilter::ZERO)?;
         drill.cluster.stop(id);
-        drill.cluster.replace_disk(id, restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?);
+        drill.cluster.replace_disk(id, restoration);
         Ok::<(), Inconsistency>(())
     };
     if members.len() == 2 && !backup.contents.leases.is_empty() {
