@@ -148,7 +148,7 @@ pub struct Node<S> {
     /// The restored state once it is complete, while its snapshot is being sealed.
     restored: Option<(Machine<S>, ConfigurationHistory)>,
     durable_snapshot_revision: Revision,
-    /// The revision of the most recently started snapshot.
+    /// The revision of the snapshot that is being taken, or of the received snapshot that is being sealed.
     started_snapshot_revision: Revision,
     /// The largest size of the service's history of revisions since a snapshot was last begun, requested or restored.
     peak_history_bytes: u64,

@@ -140,7 +140,8 @@ impl<S: Service> Node<S> {
             let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
             self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
             is_valid = self.restored.is_some();
-            if let Some((_, history)) = &self.restored {
+            if let Some((machine, history)) = &self.restored {
+                self.started_snapshot_revision = machine.revision();
                 self.journal.require_level(history.level());
                 self.journal.seal_snapshot();
             }
@@ -154,16 +155,15 @@ impl<S: Service> Node<S> {
     /// Handles a snapshot that has become durable. If it was received from a peer, it is installed. In any case the log
     /// up to its index can be compacted.
     fn snapshot_sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
+        self.durable_snapshot_revision = self.started_snapshot_revision;
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
-            self.durable_snapshot_revision = self.machine.revision();
             self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = seal.index;
             self.with_turn(out, |replica, turn| replica.install(turn, seal, history));
         } else {
             let (index, state_hash) = (seal.index, seal.state_hash);
-            self.durable_snapshot_revision = self.started_snapshot_revision;
             out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
             self.with_turn(out, Replica::continue_receiving);
             self.replica.compact_to(index);
