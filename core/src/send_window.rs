@@ -50,8 +50,9 @@ pub(crate) struct SendWindow {
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
-    /// Whether `rate` was limited by the bottleneck, rather than by the sender or by slow start.
-    is_saturated: bool,
+    /// The rate of the last sample that loaded the bottleneck, unless slow start limited it. Admission control divides
+    /// by this rate, so a small flight that is slow neither lowers nor clears it.
+    bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
     /// Whether the round trip has been shared with the opposite direction since the base delay last expired.
@@ -77,7 +78,7 @@ impl SendWindow {
             limit_max,
             limit: INITIAL_WINDOW,
             rate: 0,
-            is_saturated: false,
+            bottleneck_rate: None,
             base: None,
             is_shared: false,
             flights: VecDeque::new(),
@@ -115,7 +116,7 @@ impl SendWindow {
 
     /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
     pub fn time_for(&self, bytes: u64) -> Option<Span> {
-        self.is_saturated.then(|| Span(scale(bytes, NANOS_PER_SECOND, self.rate)))
+        self.bottleneck_rate.map(|rate| Span(scale(bytes, NANOS_PER_SECOND, rate)))
     }
 
     /// Records that the round trip is shared: another send window fills a queue in which this sender's acknowledgements
@@ -172,12 +173,11 @@ impl SendWindow {
         let total = bytes_ahead + bytes;
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         let loads_bottleneck = 2 * total >= self.limit;
-        if loads_bottleneck || delay > self.permitted_delay() {
-            self.rate = rate;
-            self.is_saturated = loads_bottleneck && delay.times(3) >= self.permitted_delay();
-        } else {
-            self.rate = self.rate.max(rate);
-        }
+        self.rate = if loads_bottleneck || delay > self.permitted_delay() { rate } else { self.rate.max(rate) };
+        self.bottleneck_rate = match loads_bottleneck {
+            true => (delay.times(3) >= self.permitted_delay()).then_some(rate),
+            false => self.bottleneck_rate.map(|known| known.max(rate)),
+        };
         self.limit = self.limit.max(2 * total).min(self.capacity());
     }
 
@@ -260,6 +260,19 @@ mod tests {
             let estimate = path.window.time_for(rate).unwrap();
             assert!((Span::millis(800)..Span::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
+    }
+
+    #[test]
+    fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
+        let mut path = Path::new();
+        path.run(2_500_000, Span::millis(1));
+        let Path { mut window, now, sent, .. } = path;
+        window.acknowledge(now, sent);
+        let estimate = window.time_for(1 << 20).unwrap();
+        window.send(now, sent + 1, 100);
+        window.acknowledge(now + Span::millis(100), sent + 1);
+        assert!(window.capacity() < 2 * WINDOW_MIN);
+        assert_eq!(window.time_for(1 << 20), Some(estimate));
     }
 
     #[test]
