@@ -27,11 +27,14 @@ pub struct ExploreArgs {
     /// Maximum number of crashes, of all members together: 0 or 1
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=1))]
     crashes: u8,
+    /// Maximum number of linearizable reads: quorum reads with participant_read=on, otherwise leader reads
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=2))]
+    reads: u8,
     /// Replace the last member by a new one at index 1, with window 1. --indexes then counts the entries after that
-    #[arg(long, conflicts_with = "crashes")]
+    #[arg(long)]
     change: bool,
-    /// Run the searches of the CI gate: 3 views without a crash, 2 views with one, then 1 view with a membership change
-    #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "change", "cluster"])]
+    /// Run the searches of the CI gate: 3 views, 2 views with a crash, 1 with a membership change, and 2 with a read
+    #[arg(long, conflicts_with_all = ["views", "indexes", "crashes", "reads", "change", "cluster"])]
     gate: bool,
     /// Settings of the cluster, as in a scenario file, for example "nodes=5 quorum=fixed:1 delegate=1"
     #[arg(long, value_name = "SETTINGS", default_value = "nodes=3")]
@@ -53,11 +56,25 @@ pub struct ExploreArgs {
     replay: Option<PathBuf>,
 }
 
-/// The bounds that the CI gate searches completely, each with a flag for whether a member is replaced.
-const GATE: [(Bounds, bool); 3] = [
-    (Bounds { views: 3, indexes: 1, crashes: 0 }, false),
-    (Bounds { views: 2, indexes: 1, crashes: 1 }, false),
-    (Bounds { views: 1, indexes: 1, crashes: 0 }, true),
+/// What to search, in every order of the views.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    cluster: &'a str,
+    bounds: Bounds,
+    reads: u8,
+    replaces_member: bool,
+}
+
+const fn request(cluster: &str, views: u8, indexes: u8, crashes: u8) -> Request<'_> {
+    Request { cluster, bounds: Bounds { views, indexes, crashes }, reads: 0, replaces_member: false }
+}
+
+/// The searches that the CI gate completes.
+const GATE: &[Request<'_>] = &[
+    request("nodes=3", 3, 1, 0),
+    request("nodes=3", 2, 1, 1),
+    Request { replaces_member: true, ..request("nodes=3", 1, 1, 0) },
+    Request { reads: 1, ..request("nodes=3", 2, 1, 0) },
 ];
 
 /// Executes the command. Returns the exit code.
@@ -65,11 +82,10 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
     match &args.replay {
         Some(file) => replay(file),
         None => {
-            let cluster = parse_scenario_lines(&format!("cluster {}", args.cluster))?.cluster;
-            let requested = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
-            let searches = if args.gate { GATE.to_vec() } else { Vec::from([(requested, args.change)]) };
-            let setups: Vec<Setup> =
-                searches.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
+            let requested = request(&args.cluster, args.views, args.indexes, args.crashes);
+            let requested = [Request { reads: args.reads, replaces_member: args.change, ..requested }];
+            let requested = if args.gate { GATE } else { &requested };
+            let setups = requested.iter().map(setups).collect::<Result<Vec<_>, _>>()?.concat();
             if setups.is_empty() {
                 return Err("a membership change needs a leader; allow at least one election with --views".into());
             }
@@ -86,13 +102,15 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
     }
 }
 
-/// The setups that cover `bounds`. Replacing a member takes one more machine and one more index.
-fn setups(cluster: &Cluster, bounds: Bounds, replaces_member: bool) -> Vec<Setup> {
-    if !replaces_member {
-        return Setup::all(cluster, &Program::default(), bounds);
+/// The setups that cover a request. Replacing a member takes one more machine and one more index.
+fn setups(&Request { cluster, mut bounds, reads, replaces_member }: &Request<'_>) -> Result<Vec<Setup>, String> {
+    let mut cluster = parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
+    if replaces_member {
+        cluster = Cluster { nodes: cluster.nodes + 1, spares: 1, window: 1, ..cluster };
+        bounds.indexes = bounds.indexes.saturating_add(1);
     }
-    let cluster = Cluster { nodes: cluster.nodes + 1, spares: 1, window: 1, ..cluster.clone() };
-    Setup::all(&cluster, &Program::default(), Bounds { indexes: bounds.indexes.saturating_add(1), ..bounds })
+    let setups = Setup::all(&cluster, &Program::default(), bounds);
+    Ok(setups.into_iter().map(|setup| Setup { reads, ..setup }).collect())
 }
 
 fn search(args: &ExploreArgs, setup: &Setup, time: Option<Duration>) -> Result<u8, String> {

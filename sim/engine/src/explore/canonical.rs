@@ -31,13 +31,14 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("election_reset_at", "only for elections that clients suggest"),
     ("grants", "only for leases, which are not explored"),
     ("bootstrapped_members", "only for the bootstrap"),
-    ("round", "counts heartbeats, and their answers are not explored"),
     ("bytes_added", "a sum over the whole incarnation, only for snapshots by size, which are off"),
     ("bytes_added_at_durable", "an earlier value of `bytes_added`"),
     ("bytes_added_at_latest", "an earlier value of `bytes_added`"),
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
+/// The field that counts heartbeats. Their answers are explored only if clients read.
+const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.
 const RETRANSMISSIONS_MAX: u64 = 4;
@@ -46,15 +47,16 @@ const STALLS_MAX: u64 = 2;
 
 /// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no
 /// further crash is possible.
-pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
+pub fn canonical_form(text: &str, now: Time, crash_free: bool, has_readers: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value_len(&text[start..])]);
     let durable = (numeric_field(journal, "synced"), numeric_field(journal, "durable_changes"));
-    Canonicalizer { now, crash_free, journal, durable }.reduce(text)
+    Canonicalizer { now, crash_free, has_readers, journal, durable }.reduce(text)
 }
 
 struct Canonicalizer<'a> {
     now: Time,
     crash_free: bool,
+    has_readers: bool,
     journal: &'a str,
     /// The sequence numbers of the last durable record and of the last durable identity change.
     durable: (u64, u64),
@@ -109,6 +111,7 @@ impl Canonicalizer<'_> {
                 let ahead = |name, durable| numeric_field(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
+            ROUND_FIELD if is_field && !self.has_readers => Some(String::new()),
             _ if is_field && is_ignored(word, self.crash_free) => Some(String::new()),
             _ if is_field => None,
             _ => word.parse().ok().map(|Span(time)| format!("{:?}", time.cmp(&self.now.0))),

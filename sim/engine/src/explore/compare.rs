@@ -17,19 +17,15 @@ const MESSAGES_MAX: usize = 24;
 /// which they differ.
 pub fn compare(tables: &Tables, kept_id: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[kept_id as usize];
-    let local_events = [
-        summary.next_view.map(EventCode::campaign),
-        summary.accepts_write.then_some(EventCode::REQUEST),
-        summary.is_writing.then_some(EventCode::SYNC),
-        (!member.is_crash_free()).then_some(EventCode::crash(true)),
-    ];
+    let crash = (!member.is_crash_free()).then_some(EventCode::crash(true));
+    let read = member.has_readers.then(|| EventCode::read(summary.applied.next()));
     let messages = (0..tables.messages.len() as u32).filter(|message| tables.receiver(*message) == member.position());
     let messages: Vec<u32> = messages.collect();
     // Each pair receives a different subset of the messages, so that all pairs together cover every message.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
     let received = messages.iter().skip(kept_id as usize % stride).step_by(stride);
     let received = received.map(|message| tables.receive(kept_id, *message));
-    for code in local_events.into_iter().flatten().chain(received) {
+    for code in summary.local_events().chain(crash).chain(read).chain(received) {
         let event = tables.event(code);
         let [one, other] = [&tables.members[kept_id as usize], member].map(|member| tables.results(member, code, env));
         if one.len() != other.len() || one.iter().zip(&other).any(|(one, other)| !is_alike(one, other)) {

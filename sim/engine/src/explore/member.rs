@@ -14,11 +14,12 @@ use crate::{
         trace_event::{DiskWork, TraceEvent},
     },
 };
+use bytes::Bytes;
 use iosdb_core::{
     Change, ConnectionId, Digest, DiskAction, DiskResult, FileId, Incarnation, Index, Input, Node, NodeConfig, NodeId,
     Note, OpId, Output, QuorumSystem, Span, Time, View,
     journal::{Fact, facts},
-    message::{Admin, ClientRequest, Hello, PeerMessage, PeerStatus},
+    message::{Admin, Body, ClientRequest, ClientResponse, Hello, PeerMessage, PeerStatus, ReadMode, RequestKey},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -50,6 +51,11 @@ pub enum Event {
     Campaign { view: View },
     /// A client sends a write, or an operator asks for the [`Replacement`].
     Request,
+    /// A client sends a linearizable read.
+    Read {
+        /// The highest index that any member has executed by now. A client may have seen its result.
+        must_see: Index,
+    },
     /// The disk completes all operations in progress, and any follow-up operations.
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
@@ -77,6 +83,14 @@ pub struct Record {
     pub executed: BTreeMap<Index, u64>,
     /// The highest view that the member has promised to others.
     pub highest_promise: Option<View>,
+    /// The number of reads that the member has accepted from clients.
+    pub reads: u8,
+}
+
+impl Record {
+    pub fn last_executed(&self) -> Index {
+        self.executed.last_key_value().map_or(Index::ZERO, |(index, _)| *index)
+    }
 }
 
 /// Data that all members share.
@@ -120,6 +134,10 @@ pub struct ExploredMember {
     pub candidate_view: View,
     /// The view of the pre-vote that the member has started, if any.
     pre_vote: Option<View>,
+    /// Whether clients read in this search. If so, heartbeat rounds and their answers are explored.
+    pub has_readers: bool,
+    /// The unanswered reads by their tags, each with the index that it must see.
+    pending_reads: BTreeMap<u64, Index>,
     pub finding: Option<Finding>,
     /// The member's trace events, if they are recorded.
     trace: Option<Vec<TraceEvent>>,
@@ -148,6 +166,8 @@ impl ExploredMember {
             crash_free: false,
             candidate_view: View::ZERO,
             pre_vote: None,
+            has_readers: false,
+            pending_reads: BTreeMap::new(),
             finding: None,
             trace: None,
         };
@@ -197,9 +217,18 @@ impl ExploredMember {
         self.node.status().last
     }
 
+    /// The index up to which the member has executed the log in this incarnation.
+    pub fn applied(&self) -> Index {
+        self.node.applied()
+    }
+
+    pub fn has_pending_read(&self) -> bool {
+        !self.pending_reads.is_empty()
+    }
+
     /// Feeds one input.
     pub fn feed(&mut self, input: Input, sent: &mut Vec<Sent>) {
-        let mut out = Vec::new();
+        let (mut out, mut applied) = (Vec::new(), self.applied());
         self.node.step(self.now, input, &mut out);
         for output in out {
             match output {
@@ -212,14 +241,29 @@ impl ExploredMember {
                     self.pending.push_back((op, action));
                 }
                 Output::Note(note) => {
+                    if let Note::Applied { index, .. } | Note::Installed { index, .. } = note {
+                        applied = index;
+                    }
                     self.on_note(&note);
                     self.record_trace_event(|member| TraceEvent::NodeNote { node: member.id, note });
                 }
                 Output::Fence(fault) => {
                     self.report_violation(Oracle::Health, format!("{} stops itself: {fault}", self.id))
                 }
-                Output::Reply { .. } | Output::Close { .. } | Output::Stopped => {}
+                Output::Reply { response, .. } => self.on_reply(&response, applied),
+                Output::Close { .. } | Output::Stopped => {}
             }
+        }
+    }
+
+    /// Checks the answer to a read. The member has evaluated the read on its state after the index `applied`.
+    fn on_reply(&mut self, response: &ClientResponse, applied: Index) {
+        let RequestKey::Tag(tag) = response.key() else { return };
+        let Some(must_see) = self.pending_reads.remove(&tag) else { return };
+        if matches!(response, ClientResponse::Read { .. }) && applied < must_see {
+            let text =
+                format!("{} answers a read at index {applied}, but {must_see} was executed before it began", self.id);
+            self.report_violation(Oracle::Read, text);
         }
     }
 
@@ -392,6 +436,7 @@ impl ExploredMember {
             }
             Event::Campaign { view } => self.campaign(*view, env, sent),
             Event::Request => self.request(env, sent),
+            Event::Read { must_see } => self.read(*must_see, env, sent),
             Event::Sync => self.sync(sent),
             Event::Restarted { peer, incarnation, is_last_crash } => {
                 self.crash_free |= is_last_crash;
@@ -417,6 +462,19 @@ impl ExploredMember {
         for request in requests {
             self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
         }
+    }
+
+    /// Sends a quorum read if the members serve those, and otherwise a leader read. A read that is refused at once does
+    /// not count.
+    fn read(&mut self, must_see: Index, env: &Environment, sent: &mut Vec<Sent>) {
+        let serves_quorum_reads = env.configs[self.position()].options.participant_read;
+        let mode = if serves_quorum_reads { ReadMode::Participant } else { ReadMode::Leader };
+        // All other requests have the tag 0.
+        let tag = u64::from(self.record.reads) + 1;
+        self.pending_reads.insert(tag, must_see);
+        let request = ClientRequest::new(tag, Body::Read { mode, payload: Bytes::new() });
+        self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
+        self.record.reads += u8::from(self.pending_reads.contains_key(&tag));
     }
 
     /// Delivers a `Hello` from `peer`.
@@ -483,6 +541,9 @@ impl ExploredMember {
             Err(finding) => return (Self { finding: Some(finding), ..self.clone() }, sent),
         };
         for peer in env.configs.iter().map(|config| config.node).filter(|peer| *peer != self.id) {
+            if !config.configuration.members().contains(&peer) {
+                member.feed(Input::Link { peer, up: true }, &mut sent);
+            }
             member.receive_hello(peer, Incarnation(1), env, &mut sent);
             member.run_timers(&mut sent);
         }
@@ -494,7 +555,7 @@ impl ExploredMember {
             let text = format!("{} restarts with a promise of {promised}, but has promised {highest_promise}", self.id);
             member.report_violation(Oracle::Promise, text);
         }
-        member.crash_free = is_last_crash;
+        (member.crash_free, member.has_readers) = (is_last_crash, self.has_readers);
         if self.trace.is_some() {
             member.trace =
                 Some(Vec::from([TraceEvent::Started { node: self.id, incarnation: member.incarnation_number() }]));
@@ -517,9 +578,10 @@ impl ExploredMember {
         if self.finding.is_some() {
             return format!("{:?}{:?}", self.id, self.finding);
         }
-        let mut text = canonical_form(&self.text(), self.now, self.crash_free);
-        let Self { record, is_leader, accepts_requests, crash_free, .. } = self;
-        write!(text, "{record:?}{is_leader}{accepts_requests}{crash_free}").expect("writing to a string cannot fail");
+        let mut text = canonical_form(&self.text(), self.now, self.crash_free, self.has_readers);
+        let Self { record, is_leader, accepts_requests, crash_free, pending_reads, .. } = self;
+        write!(text, "{record:?}{is_leader}{accepts_requests}{crash_free}{pending_reads:?}")
+            .expect("writing to a string cannot fail");
         if !self.crash_free {
             write!(text, "{:?}", self.disk.summary).expect("writing to a string cannot fail");
             for (_, action) in &self.pending {

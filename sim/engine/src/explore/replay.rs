@@ -78,6 +78,10 @@ impl Replay {
         match step {
             Step::Campaign(view) => self.apply_event(view.node, &Event::Campaign { view: *view }, 0)?,
             Step::Write(node) => self.apply_event(*node, &Event::Request, 0)?,
+            Step::Read(node) => {
+                let last_executed = self.members.iter().map(|member| member.record.last_executed());
+                self.apply_event(*node, &Event::Read { must_see: last_executed.max().unwrap_or_default() }, 0)?;
+            }
             Step::Sync(node) => self.apply_event(*node, &Event::Sync, 0)?,
             Step::Crash { node, variant } => self.crash(*node, *variant)?,
             Step::Deliver { from, to, subject, nth, late } => {
@@ -119,16 +123,16 @@ impl Replay {
         for event in member.take_trace() {
             self.record_event(event);
         }
+        let sent: Vec<Message> = sent.into_iter().filter_map(|sent| Message::explored(&member, sent)).collect();
         self.members[position(node)] = member;
-        for (to, message) in sent {
-            let message = Message { from: node, to, message }.normalized();
-            if message.is_explored() && !self.sent.iter().any(|(known, _)| *known == message) {
+        for message in sent {
+            if !self.sent.iter().any(|(known, _)| *known == message) {
                 let text = format!("{:?}", message.message);
                 let (subject, message_id) = (Subject::of(&message.message), MessageId(self.sent.len() as u32));
                 self.record_event(TraceEvent::Sent {
                     message_id,
                     from: Endpoint::Node(node),
-                    to: Endpoint::Node(to),
+                    to: Endpoint::Node(message.to),
                     subject,
                     text,
                 });
@@ -172,6 +176,7 @@ impl Trail {
             let step = match search.tables.event(*code) {
                 Event::Campaign { view } => Step::Campaign(view),
                 Event::Request => Step::Write(node),
+                Event::Read { .. } => Step::Read(node),
                 Event::Sync => Step::Sync(node),
                 Event::Crash { .. } => Step::Crash { node, variant: *variant },
                 Event::Receive { from, message } => deliver(from, message, false)?,
@@ -182,13 +187,15 @@ impl Trail {
             steps.push(step);
         }
         let (cluster, expect) = (setup.cluster.clone(), Expect::Violation(finding.0));
-        Ok(Self { scenario: Scenario { cluster, expect, ..Scenario::default() }, crashes: setup.crashes, steps })
+        let scenario = Scenario { cluster, expect, ..Scenario::default() };
+        Ok(Self { scenario, crashes: setup.crashes, reads: setup.reads, steps })
     }
 
     /// Runs the steps up to the first violation.
     pub fn replay(&self, program: &Program) -> Result<Replayed, String> {
         let (cluster, program) = (self.scenario.cluster.clone(), program.clone());
-        let setup = Setup { cluster, program, views: Vec::new(), indexes: u8::MAX, crashes: self.crashes };
+        let setup =
+            Setup { cluster, program, views: Vec::new(), indexes: u8::MAX, crashes: self.crashes, reads: self.reads };
         let mut replay = Replay::begin(&setup)?;
         let mut finding = None;
         for (step_index, step) in self.steps.iter().enumerate() {

@@ -368,13 +368,8 @@ impl Search {
             }
         };
         for (member, summary) in self.summaries(&state.members).enumerate() {
-            let campaign = summary.next_view.map(EventCode::campaign);
-            let local_events = [
-                campaign,
-                summary.accepts_write.then_some(EventCode::REQUEST),
-                summary.is_writing.then_some(EventCode::SYNC),
-            ];
-            local_events.into_iter().flatten().for_each(|code| try_step(&[(member, code)]));
+            let events = summary.local_events().chain(self.read_event(&state.members, summary));
+            events.for_each(|code| try_step(&[(member, code)]));
         }
         for message in &pool.messages {
             let receiver = tables.receiver(*message);
@@ -391,6 +386,15 @@ impl Search {
             }
         }
         missing.len() == missing_at_start
+    }
+
+    /// The read that a client can send to `reader`, if any. A read cannot be stale at a member that has executed
+    /// everything. Such a read matters only for a later read, which might wrongly share its confirmation.
+    fn read_event(&self, members: &[u32; MEMBERS_MAX], reader: &MemberSummary) -> Option<EventCode> {
+        let reads: u8 = self.summaries(members).map(|summary| summary.reads).sum();
+        let reads_left = self.setup.reads.checked_sub(reads + 1)?;
+        let must_see = self.summaries(members).map(|summary| summary.last_executed).max()?;
+        (reads_left > 0 || reader.applied < must_see).then(|| EventCode::read(must_see))
     }
 
     /// Whether a message has no effect on arrival, now or later. Such messages are pruned, because they would multiply

@@ -39,6 +39,8 @@ pub struct Setup {
     pub indexes: u8,
     /// Maximum number of crashes in the whole cluster.
     pub crashes: u8,
+    /// Maximum number of linearizable reads in the whole cluster.
+    pub reads: u8,
     pub program: Program,
 }
 
@@ -50,12 +52,15 @@ pub struct InitialCluster {
 
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, views, indexes, crashes, .. } = self;
+        let Self { cluster, views, indexes, crashes, reads, .. } = self;
         let settings = cluster.settings().join(" ");
         let (nodes, quorum) = (cluster.initial_members().len(), &cluster.quorum);
         let views: Vec<String> = views.iter().map(View::to_string).collect();
         let views = views.join(" ");
         write!(f, "{nodes} members ({quorum}), views {views}, indexes {indexes}, crashes {crashes}")?;
+        if *reads > 0 {
+            write!(f, ", reads {reads}")?;
+        }
         if settings.is_empty() { Ok(()) } else { write!(f, ", {settings}") }
     }
 }
@@ -67,7 +72,8 @@ impl Setup {
     /// cases get their own set-up.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
-        let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
+        let setup =
+            |views| Setup { cluster: cluster.clone(), views, indexes, crashes, reads: 0, program: program.clone() };
         if cluster.spares > 0 {
             return orders_with_change(cluster, views).into_iter().map(setup).collect();
         }
@@ -117,6 +123,7 @@ impl Setup {
         if self.crashes == 0 {
             members.iter_mut().for_each(ExploredMember::set_crash_free);
         }
+        members.iter_mut().for_each(|member| member.has_readers = self.reads > 0);
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
         let (hellos, program) = (hellos.ok_or("the cluster was not bootstrapped")?, self.program.clone());
         Ok(InitialCluster { members, env: Environment { configs, hellos, program, quorums, replacement } })
@@ -132,7 +139,6 @@ impl Setup {
             (*restored, "a search begins with an empty log"),
             (*upgrades, "all members of a search run the same program"),
             (*spares > 1 || *spares == 1 && *nodes < 3, "a search replaces one member of at least two"),
-            (*spares > 0 && self.crashes > 0, "a search has a change of the members or a crash, not both"),
         ];
         unsupported.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
     }

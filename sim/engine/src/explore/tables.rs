@@ -6,7 +6,7 @@
 //! such a state, not a [`NodeId`].
 
 use super::{
-    member::{Environment, Event, ExploredMember},
+    member::{Environment, Event, ExploredMember, Sent},
     setup::Setup,
 };
 use crate::{
@@ -51,7 +51,8 @@ pub struct MemberSummary {
     pub restarts: u8,
     /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
-    /// The member became a candidate in a view outside the bounds.
+    /// The member became a candidate in a view outside the bounds, or has ended the last read correctly. What follows
+    /// the last read is left to a search without reads.
     pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
     pub is_writing: bool,
@@ -61,6 +62,19 @@ pub struct MemberSummary {
     /// No crash will follow.
     pub crash_free: bool,
     pub promised: View,
+    pub reads: u8,
+    pub applied: Index,
+    /// The highest index that any incarnation has executed.
+    pub last_executed: Index,
+}
+
+impl MemberSummary {
+    /// The events that depend on no other member, apart from a crash.
+    pub fn local_events(&self) -> impl Iterator<Item = EventCode> {
+        let (write, sync) =
+            (self.accepts_write.then_some(EventCode::REQUEST), self.is_writing.then_some(EventCode::SYNC));
+        [self.next_view.map(EventCode::campaign), write, sync].into_iter().flatten()
+    }
 }
 
 /// A message that was sent at least once.
@@ -107,6 +121,7 @@ impl EventCode {
     pub const SYNC: EventCode = EventCode(u32::MAX - 1);
     const CRASH: u32 = u32::MAX - 3;
     const CAMPAIGN: u32 = u32::MAX - 0xff;
+    const READ: u32 = u32::MAX - 0xfff;
     const RESTARTED: u32 = u32::MAX - 0xffff;
 
     pub fn receive(message: u32, late: bool) -> EventCode {
@@ -125,6 +140,10 @@ impl EventCode {
     /// The code of a campaign for the view at this position in [`Setup::views`].
     pub fn campaign(view_position: u8) -> EventCode {
         EventCode(Self::CAMPAIGN + u32::from(view_position))
+    }
+
+    pub fn read(must_see: Index) -> EventCode {
+        EventCode(Self::READ + must_see.0 as u32)
     }
 
     pub fn restarted(peer: usize, restarts: u8, is_last_crash: bool) -> EventCode {
@@ -183,6 +202,9 @@ impl Tables {
             EventCode(code) if code >= EventCode::CAMPAIGN => {
                 Event::Campaign { view: self.views[(code - EventCode::CAMPAIGN) as usize] }
             }
+            EventCode(code) if code >= EventCode::READ => {
+                Event::Read { must_see: Index(u64::from(code - EventCode::READ)) }
+            }
             EventCode(code) if code >= EventCode::RESTARTED => {
                 let code = code - EventCode::RESTARTED;
                 let incarnation = Incarnation(u64::from(code >> 4) + 1);
@@ -204,9 +226,7 @@ impl Tables {
     pub fn results(&self, member: &ExploredMember, code: EventCode, env: &Environment) -> Vec<ComputedOutcome> {
         let results = member.successors(&self.event(code), env);
         let computed = |(next, sent): (ExploredMember, Vec<(NodeId, PeerMessage)>)| {
-            let from = next.id();
-            let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normalized());
-            let sent = sent.filter(Message::is_explored);
+            let sent = sent.into_iter().filter_map(|sent| Message::explored(&next, sent));
             let sent = sent.map(|message| (xxh3_64(format!("{message:?}").as_bytes()), message));
             ComputedOutcome { canonical_hash: next.hash(), sent: sent.collect(), member: next }
         };
@@ -252,12 +272,17 @@ impl Tables {
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
         // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
         let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_in_epoch() == 1;
+        let has_ended_reads = setup.reads > 0
+            && member.record.reads == setup.reads
+            && !member.has_pending_read()
+            && member.finding.is_none();
         self.summaries.push(MemberSummary {
             restarts: (member.incarnation().0 - 1) as u8,
             next_view: self.views.iter().position(is_next).map(|position| position as u8),
             is_out_of_bounds: member.candidate_view > View::ZERO
                 && !is_automatic
-                && !self.views.contains(&member.candidate_view),
+                && !self.views.contains(&member.candidate_view)
+                || has_ended_reads,
             is_writing: member.is_writing(),
             accepts_write: member.accepts_requests
                 && !member.has_queued_write()
@@ -265,6 +290,9 @@ impl Tables {
             is_leader: member.is_leader,
             crash_free: member.is_crash_free(),
             promised,
+            reads: member.record.reads,
+            applied: member.applied(),
+            last_executed: member.record.last_executed(),
         });
         self.members.push(member);
         self.member_ids.insert(canonical_hash, id);
@@ -348,28 +376,25 @@ pub fn pool_hash(messages: &[u32]) -> u64 {
 }
 
 impl Message {
-    /// Resets the round number of a heartbeat. Only the acknowledgement would use that number, and acknowledgements of
-    /// heartbeats are not explored.
-    pub fn normalized(mut self) -> Self {
-        if let PeerMessage::Heartbeat { round, .. } = &mut self.message {
-            *round = 1;
-        }
-        self
-    }
-
-    /// Whether the search schedules this message. Other messages are delivered at once, or dropped.
-    pub fn is_explored(&self) -> bool {
-        match &self.message {
+    /// The message as the search schedules it; `None` if it is delivered at once, or dropped.
+    pub fn explored(sender: &ExploredMember, (to, mut message): Sent) -> Option<Self> {
+        let is_explored = match &mut message {
+            PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatAck { .. } if sender.has_readers => true,
             PeerMessage::Hello(_)
             | PeerMessage::Launched(_)
             | PeerMessage::PreVote { .. }
             | PeerMessage::PreVoteReply { .. }
             | PeerMessage::HeartbeatAck { .. }
             | PeerMessage::Reject { .. } => false,
-            PeerMessage::Heartbeat { commit_index, .. } => *commit_index > Index::ZERO,
+            PeerMessage::Heartbeat { commit_index, round, .. } => {
+                // Only the acknowledgement would use the number of the round.
+                *round = 1;
+                *commit_index > Index::ZERO
+            }
             PeerMessage::Standing(standing) => standing.commit_index > Index::ZERO,
             PeerMessage::Fetch { nonce: (_, number), .. } => *number < FETCHES_MAX,
             _ => true,
-        }
+        };
+        is_explored.then_some(Self { from: sender.id(), to, message })
     }
 }

@@ -14,7 +14,7 @@ use iosdb_core::{Digest, Index, NodeId, View};
 
 fn setup(view_count: u64, crashes: u8) -> Setup {
     let views = (1..=view_count).map(|round| View { round, node: NodeId(0) }).collect();
-    Setup { cluster: Cluster::default(), views, indexes: 1, crashes, program: Program::default() }
+    Setup { cluster: Cluster::default(), views, indexes: 1, crashes, reads: 0, program: Program::default() }
 }
 
 fn run_search(setup: &Setup, jobs: usize) -> Report {
@@ -41,6 +41,14 @@ fn membership_change_search_reaches_new_voters() {
     let accepts_index_2 = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
     assert_eq!([0, 1, 2, 3].map(accepts_index_2), [true, true, false, true]);
     assert!(records(0).any(|record| record.executed.contains_key(&Index(2))));
+}
+
+#[test]
+fn search_with_a_read_reaches_a_pending_read_at_a_deposed_leader() {
+    let views = Vec::from([View { round: 1, node: NodeId(0) }, View { round: 2, node: NodeId(1) }]);
+    let mut search = Search::new(&Setup { views, reads: 1, ..setup(0, 0) }, 1).unwrap();
+    assert_eq!(search.run(&|_| false).counterexample, None);
+    assert!(search.tables.members.iter().any(|member| member.id() == NodeId(0) && member.has_pending_read()));
 }
 
 #[test]

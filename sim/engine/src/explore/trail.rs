@@ -6,11 +6,13 @@
 //! expect violation agreement
 //! cluster nodes=3
 //! crashes 1
+//! reads 1
 //! stand 1.n0
 //! deliver n0>n1 Prepare view=1.n0 index=1
 //! sync n1
 //! crash n1 variant=2
 //! write n0
+//! read n1
 //! ```
 //! `deliver` identifies a message in the same way as `set drop` in a scenario. With `late`, the receiver's process is
 //! paused before the message arrives.
@@ -33,6 +35,8 @@ pub enum Step {
     Campaign(View),
     /// A client sends a write to a member.
     Write(NodeId),
+    /// A client sends a linearizable read to a member.
+    Read(NodeId),
     /// A member's disk completes its operations.
     Sync(NodeId),
     /// A member loses power and starts again. `variant` selects which pending disk operations complete before the
@@ -50,6 +54,8 @@ pub struct Trail {
     pub scenario: Scenario,
     /// The number of crashes allowed. After the last one, disk operations complete immediately.
     pub crashes: u8,
+    /// The number of reads allowed. Without reads, answers to heartbeats are not sent.
+    pub reads: u8,
     pub steps: Vec<Step>,
 }
 
@@ -66,8 +72,10 @@ impl fmt::Display for Trail {
         {
             writeln!(f, "{line}")?;
         }
-        if self.crashes > 0 {
-            writeln!(f, "crashes {}", self.crashes)?;
+        for (name, count) in [("crashes", self.crashes), ("reads", self.reads)] {
+            if count > 0 {
+                writeln!(f, "{name} {count}")?;
+            }
         }
         self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))
     }
@@ -78,6 +86,7 @@ impl fmt::Display for Step {
         match self {
             Step::Campaign(view) => write!(f, "stand {view}"),
             Step::Write(node) => write!(f, "write {node}"),
+            Step::Read(node) => write!(f, "read {node}"),
             Step::Sync(node) => write!(f, "sync {node}"),
             Step::Crash { node, variant } => write!(f, "crash {node} variant={variant}"),
             Step::Deliver { from, to, subject, nth, late } => {
@@ -101,7 +110,7 @@ impl FromStr for Trail {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut trail = Trail { scenario: Scenario::default(), crashes: 0, steps: Vec::new() };
+        let mut trail = Trail { scenario: Scenario::default(), crashes: 0, reads: 0, steps: Vec::new() };
         let mut settings = String::new();
         for (number, line) in text.lines().enumerate().skip(1) {
             let line = line.split('#').next().unwrap_or_default().trim();
@@ -116,6 +125,7 @@ impl FromStr for Trail {
                 "crashes" => {
                     rest.parse().map(|crashes| trail.crashes = crashes).map_err(|_| "expected a number".to_string())
                 }
+                "reads" => rest.parse().map(|reads| trail.reads = reads).map_err(|_| "expected a number".to_string()),
                 _ => parse_step(name, rest).map(|step| trail.steps.push(step)),
             };
             parsed.map_err(|error| format!("line {}: {error}", number + 1))?;
@@ -141,6 +151,7 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
             view => Ok(Step::Campaign(view)),
         },
         "write" => node(rest).map(Step::Write),
+        "read" => node(rest).map(Step::Read),
         "sync" => node(rest).map(Step::Sync),
         "crash" => {
             let (member, variant) = rest.split_once(" variant=").unwrap_or((rest, "0"));
@@ -165,6 +176,6 @@ fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
                 _ => Err("expected a message between members, such as n0>n1 Prepare".into()),
             }
         }
-        _ => Err(format!("\"{name}\" is not a step; there are stand, write, sync, crash and deliver")),
+        _ => Err(format!("\"{name}\" is not a step; there are stand, write, read, sync, crash and deliver")),
     }
 }
