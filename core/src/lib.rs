@@ -42,6 +42,7 @@ mod ids;
 mod interface;
 pub mod journal;
 mod level;
+mod limits;
 mod membership;
 pub mod message;
 mod node;
@@ -76,6 +77,7 @@ pub use interface::{
     StepDown, Timer,
 };
 pub use level::{FIRST_LEVEL, NEWEST_LEVEL};
+pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError};
 pub use options::{

@@ -2,8 +2,8 @@
 //! them. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
-    configuration::Configuration, ids::NodeId, level, membership::Addresses, message::Launch, quorum::MEMBERS_MAX,
-    time::Span,
+    configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses, message::Launch,
+    quorum::MEMBERS_MAX, time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
 use core::{fmt, str::FromStr};
@@ -83,6 +83,8 @@ pub struct Options {
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
+    /// Bounds that no deployment needs to change.
+    pub limits: Limits,
     /// The addresses of the members, this one included. Once a configuration change specifies addresses, those take
     /// precedence. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
@@ -220,6 +222,7 @@ impl Default for Options {
             snapshot_block: 256 << 10,
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
+            limits: Limits::DEFAULT,
             addresses: BTreeMap::new(),
             launch: None,
         }
@@ -279,6 +282,7 @@ impl Options {
                 "must be from 64 bytes to 512 KiB",
             ),
             ("level", (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&self.level), "must be 1 or 2"),
+            ("limits", self.limits.are_valid(), "must each be from 1 to its default"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),
             ("journal.segment_records", self.journal.segment_records <= 1 << 24, "must be at most 16777216"),
             (

@@ -78,6 +78,7 @@ impl Display for Note {
                 write!(f, "QuorumReadConfirmed {high} commit={commit_index}")
             }
             Note::Repaired { index } => write!(f, "Repaired {index}"),
+            Note::LimitReached(limit) => write!(f, "LimitReached {}", limit.name()),
             Note::Shed => f.write_str("Shed"),
             Note::Whole => f.write_str("Whole"),
             Note::DiskFull { file } => write!(f, "DiskFull {file}"),

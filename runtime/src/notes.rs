@@ -74,6 +74,7 @@ kinds! {
     ReadIndexAnswered "read_index_answered",
     Slow "slow",
     Admin "admin",
+    LimitReached "limit_reached",
 }
 
 /// Warns if the node sends heartbeats more often than its options say. `heartbeat` is then the interval that it uses.
@@ -161,6 +162,7 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::ForwardProposed { .. }
         | Note::Widened { .. }
         | Note::Suggested { .. }
+        | Note::LimitReached(_)
         | Note::Expired { .. }
         | Note::Reassigned { .. } => tracing::debug!(?note),
         // [`crate::slow`] logs slow requests.

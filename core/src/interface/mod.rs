@@ -15,6 +15,7 @@ pub use note::{Ignored, Learned, Note, StepDown, Timer};
 
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, OpId},
+    limits::Limit,
     message::{ClientRequest, ClientResponse, PeerMessage},
 };
 use alloc::vec::Vec;
@@ -107,6 +108,12 @@ impl Output {
     #[inline(always)]
     pub(crate) fn put_note(out: &mut Vec<Output>, note: Note) {
         Self::put(out, || Output::Note(note));
+    }
+
+    /// Reports that a limit is reached.
+    #[cold]
+    pub(crate) fn put_limit(out: &mut Vec<Output>, limit: Limit) {
+        out.push(Output::Note(Note::LimitReached(limit)));
     }
 }
 

@@ -4,6 +4,7 @@ use super::FileId;
 use crate::{
     caller::Caller,
     ids::{ClusterId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
+    limits::Limit,
     message::{Admin, LinkRefusal},
     time::{Span, Time},
 };
@@ -234,6 +235,8 @@ pub enum Note {
     Shed,
     /// An operator asks to transfer the leadership, to change the configuration, or to copy the state.
     Admin { caller: Caller, request: Box<Admin> },
+    /// Work was split, deferred or refused because of this limit.
+    LimitReached(Limit),
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

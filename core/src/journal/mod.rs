@@ -129,7 +129,7 @@ pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;
-pub use snapshot::{BlockRead, READS_MAX, checksum};
+pub use snapshot::{BlockRead, checksum};
 
 use crate::{
     audit::{self, AuditResult},
@@ -151,8 +151,6 @@ use writer::{Creation, Round, Segment, WriterStage};
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// Unsynced bytes beyond which [`Journal::is_backlogged`] applies backpressure.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB per second.
 const TIME_PER_KIB: Span = Span::millis(20);
 
@@ -310,7 +308,7 @@ pub struct Journal {
     /// Whether the driver has reported that nothing can be written.
     is_disk_blocked: bool,
 
-    /// Records that wait for a round. Callers limit their total size by checking [`Journal::is_backlogged`].
+    /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<StoredRecord>,
     staged_bytes: usize,
     round: Option<Round>,
@@ -681,12 +679,6 @@ impl Journal {
     pub fn transfer_time(&self) -> Span {
         let block = self.snapshots.draft.as_ref().map_or(0, |draft| draft.seal().block);
         TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
-    }
-
-    /// Whether too many bytes are waiting for the disk. This is backpressure: while it is true, callers must not append
-    /// records that they can fetch again later.
-    pub fn is_backlogged(&self) -> bool {
-        self.backlog() > BACKLOG_BYTES_MAX
     }
 
     /// Bytes appended and not durable yet.

@@ -31,6 +31,7 @@ use crate::{
     audit::{self, AuditResult},
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
+    limits::Limit,
     message::SnapshotSeal,
 };
 use alloc::{
@@ -44,8 +45,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MAGIC: [u8; 4] = *b"ioSn";
 /// Size in bytes of the header that precedes the data of each block.
 const FRAME_HEADER_BYTES: usize = 16;
-/// Maximum number of block reads in progress: one for every peer of the largest cluster.
-pub const READS_MAX: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
 /// Maximum number of obsolete files kept for reuse as segments. Snapshots are not aligned with segments: for a
@@ -411,11 +410,12 @@ impl Journal {
 
     // ---- Reading.
 
-    /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or too many reads are in
-    /// progress.
-    pub fn read_block(&mut self, number: u64, out: &mut Vec<Output>) -> bool {
+    /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or `reads_max` reads are
+    /// in progress.
+    pub fn read_block(&mut self, number: u64, reads_max: usize, out: &mut Vec<Output>) -> bool {
         let Some(seal) = self.snapshots.current.filter(|seal| number < seal.blocks()) else { return false };
-        if self.snapshots.reads.len() >= READS_MAX {
+        if self.snapshots.reads.len() >= reads_max {
+            Output::put_limit(out, Limit::SnapshotReads);
             return false;
         }
         let op = self.next_op();

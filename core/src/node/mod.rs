@@ -207,7 +207,7 @@ impl<S: Service> Node<S> {
         config.options.check().map_err(OpenError::Option)?;
         let genesis = config.configuration.genesis_hash();
         service.configure(&config.configuration);
-        let blank = Machine::new(service, config.configuration.session_ttl());
+        let blank = Machine::new(service, config.configuration.session_ttl()).with_limits(config.options.limits);
         let mut restorer = Restorer::begin(&blank, &config.configuration);
         let mut restore = |block: &[u8]| restorer.feed(block).is_ok();
         let (mut journal, mut recovered) =

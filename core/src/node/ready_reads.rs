@@ -8,15 +8,12 @@
 use crate::{
     audit::{self, AuditResult},
     ids::ConnectionId,
+    limits::{Limit, Limits},
+    options::Options,
     replica::reads::Read,
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
-
-/// Maximum bytes of the reads in `queue`, and separately of those in `slow`. Further reads are refused.
-const BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of reads deferred for one slow client. The last read added may take the total above this.
-const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
 #[derive(Clone, Default, Debug)]
@@ -40,19 +37,28 @@ struct SlowClient {
     bytes: usize,
 }
 
+/// A read for which there is no room.
+#[derive(Debug)]
+pub(super) struct RefusedRead {
+    pub read: Read,
+    /// The limit in bytes that is reached; `None` if the number of reads is at [`Options::reads_max`].
+    pub limit: Option<Limit>,
+}
+
 impl ReadyReads {
     /// Whether no read can be answered now.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.drained_clients.is_empty()
     }
 
-    /// Queues a read. Returns the read as an error if `reads_max` reads or too many bytes are queued already.
-    pub fn push(&mut self, read: Read, reads_max: usize) -> Result<(), Read> {
+    /// Queues a read. Refuses it if too many reads or bytes are queued already.
+    pub fn push(&mut self, read: Read, options: &Options) -> Result<(), RefusedRead> {
         if self.slow.contains_key(&read.connection) {
-            return self.defer(read);
+            return self.defer(read, &options.limits);
         }
-        if self.queue.len() >= reads_max || self.queued_bytes >= BYTES_MAX {
-            return Err(read);
+        let limit = (self.queued_bytes >= options.limits.ready_read_bytes).then_some(Limit::ReadyReadBytes);
+        if self.queue.len() >= options.reads_max || limit.is_some() {
+            return Err(RefusedRead { read, limit });
         }
         self.queued_bytes += memory_bytes(&read);
         self.queue.push_back(read);
@@ -60,14 +66,14 @@ impl ReadyReads {
     }
 
     /// The next read: `Ok` if it should be answered, `Err` if it should be refused. Slow clients come after all others.
-    pub fn next(&mut self) -> Option<Result<Read, Read>> {
+    pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RefusedRead>> {
         while let Some(read) = self.queue.pop_front() {
             self.queued_bytes -= memory_bytes(&read);
             if !self.slow.contains_key(&read.connection) {
                 return Some(Ok(read));
             }
-            if let Err(read) = self.defer(read) {
-                return Some(Err(read));
+            if let Err(refused) = self.defer(read, limits) {
+                return Some(Err(refused));
             }
         }
         self.next_slow().map(Ok)
@@ -88,10 +94,13 @@ impl ReadyReads {
         Some(read)
     }
 
-    fn defer(&mut self, mut read: Read) -> Result<(), Read> {
+    fn defer(&mut self, mut read: Read, limits: &Limits) -> Result<(), RefusedRead> {
         let slow = self.slow.get_mut(&read.connection).expect("both callers have found it in `slow`");
-        if slow.bytes >= CLIENT_BYTES_MAX || self.deferred_bytes >= BYTES_MAX {
-            return Err(read);
+        if slow.bytes >= limits.slow_client_bytes {
+            return Err(RefusedRead { read, limit: Some(Limit::SlowClientBytes) });
+        }
+        if self.deferred_bytes >= limits.ready_read_bytes {
+            return Err(RefusedRead { read, limit: Some(Limit::ReadyReadBytes) });
         }
         slow.bytes += memory_bytes(&read);
         self.deferred_bytes += memory_bytes(&read);
@@ -161,8 +170,12 @@ mod tests {
         Read { connection: ConnectionId(connection), tag, caller: Default::default(), payload, at: Time::ZERO }
     }
 
+    fn options(reads_max: usize) -> Options {
+        Options { reads_max, ..Options::default() }
+    }
+
     fn all(ready: &mut ReadyReads) -> Vec<u64> {
-        core::iter::from_fn(|| ready.next()).map(|read| read.unwrap().tag).collect()
+        core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).map(|read| read.unwrap().tag).collect()
     }
 
     #[test]
@@ -170,15 +183,15 @@ mod tests {
         let mut ready = ReadyReads::default();
         let slow = [ConnectionId(1), ConnectionId(2)];
         for tag in 0..9 {
-            ready.push(read(tag % 3, tag, 10), 9).unwrap();
+            ready.push(read(tag % 3, tag, 10), &options(9)).unwrap();
         }
         slow.iter().for_each(|slow| ready.set_flow(*slow, false));
         assert_eq!(all(&mut ready), [0, 3, 6]);
         assert!(ready.is_empty(), "nothing can be answered");
 
         slow.iter().for_each(|slow| ready.set_flow(*slow, true));
-        ready.push(read(0, 9, 10), 9).unwrap();
-        ready.push(read(1, 10, 10), 9).unwrap();
+        ready.push(read(0, 9, 10), &options(9)).unwrap();
+        ready.push(read(1, 10, 10), &options(9)).unwrap();
         assert_eq!(ready.next_slow().map(|read| read.tag), Some(1));
         ready.set_flow(slow[1], false);
         assert_eq!(all(&mut ready), [9, 4, 7, 10]);
@@ -191,20 +204,22 @@ mod tests {
     fn deferred_reads_are_bounded_for_each_client_and_in_total() {
         let mut ready = ReadyReads::default();
         let fill = |ready: &mut ReadyReads, connection, bytes, reads_max| {
-            (0..).take_while(|_| ready.push(read(connection, 0, bytes), reads_max).is_ok()).count()
+            (0..).take_while(|_| ready.push(read(connection, 0, bytes), &options(reads_max)).is_ok()).count()
         };
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);
         // Once client 1 turns out to be slow, most of its queued reads are refused, which empties the shared queue.
         ready.set_flow(ConnectionId(1), false);
-        ready.push(read(0, 1, 10), 10_000).unwrap_err();
-        let (refused, answered): (Vec<_>, Vec<_>) = core::iter::from_fn(|| ready.next()).partition(Result::is_err);
+        ready.push(read(0, 1, 10), &options(10_000)).unwrap_err();
+        let (refused, answered): (Vec<_>, Vec<_>) =
+            core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).partition(Result::is_err);
         assert_eq!((refused.len(), answered.len(), ready.queued_bytes), (504, 0, 0));
         for connection in 2..100 {
             ready.set_flow(ConnectionId(connection), false);
             fill(&mut ready, connection, 1 << 17, 10_000);
         }
-        assert!((BYTES_MAX..BYTES_MAX + (1 << 18)).contains(&ready.deferred_bytes));
+        let bytes_max = Limits::DEFAULT.ready_read_bytes;
+        assert!((bytes_max..bytes_max + (1 << 18)).contains(&ready.deferred_bytes));
         (0..100).for_each(|connection| ready.forget(ConnectionId(connection)));
         assert_eq!((ready.is_empty(), ready.queued_bytes, ready.deferred_bytes), (true, 0, 0));
     }

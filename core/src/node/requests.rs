@@ -1,12 +1,13 @@
 //! Client requests: the node answers them, or passes them on to the replica.
 
-use super::{Node, Phase, snapshots::BlockRequest};
+use super::{Node, Phase, ready_reads::RefusedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
     caller::Caller,
     histogram::Latencies,
     ids::ConnectionId,
     interface::{Note, Output},
+    limits::Limit,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
     replica::{
         Replica,
@@ -20,10 +21,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
-/// Maximum bytes of read results in one step; the last result may exceed the limit. A short query may have a long
-/// result, and the driver must be able to notice a slow client before too many results have piled up.
-const ANSWER_BYTES_PER_STEP: usize = 1 << 20;
-/// Each read is charged this many bytes of [`ANSWER_BYTES_PER_STEP`], in addition to the length of its result.
+/// Each read is charged this many bytes of the step's limit, in addition to the length of its result.
 const ANSWER_BYTES_MIN: usize = 64;
 /// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;
@@ -166,7 +164,7 @@ impl<S: Service> Node<S> {
             let (is_following_log, timeout) =
                 (self.replica.leader().is_some() && is_progressing, self.config.options.election_timeout);
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
-            self.watches.serve(self.machine.service(), out);
+            self.watches.serve(self.machine.service(), &self.config.options.limits, out);
         }
     }
 
@@ -179,13 +177,13 @@ impl<S: Service> Node<S> {
 
     /// Queues a read. It is answered at the end of the loop iteration, or once its client accepts data again.
     fn queue_read(&mut self, out: &mut Vec<Output>, read: Read) {
-        if let Err(read) = self.ready_reads.push(read, self.config.options.reads_max) {
-            out.push(overloaded(&read));
+        if let Err(refused) = self.ready_reads.push(read, &self.config.options) {
+            refuse(out, &refused);
         }
     }
 
-    /// Answers reads until their results total [`ANSWER_BYTES_PER_STEP`] bytes. Also answers one read from a slow
-    /// client, so that other clients cannot starve the slow ones.
+    /// Answers reads until their results reach the limit of a step. Also answers one read from a slow client, so that
+    /// other clients cannot starve the slow ones.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
@@ -194,13 +192,14 @@ impl<S: Service> Node<S> {
             self.answer_read(out, &read);
         }
         let mut bytes = 0;
-        while bytes < ANSWER_BYTES_PER_STEP
-            && let Some(read) = self.ready_reads.next()
-        {
+        while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
             bytes += ANSWER_BYTES_MIN;
             match read {
                 Ok(read) => bytes += self.answer_read(out, &read),
-                Err(read) => out.push(overloaded(&read)),
+                Err(refused) => refuse(out, &refused),
+            }
+            if bytes >= self.config.options.limits.answer_bytes_per_step && !self.ready_reads.is_empty() {
+                return Output::put_limit(out, Limit::AnswerBytesPerStep);
             }
         }
     }
@@ -228,9 +227,10 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
-fn overloaded(&Read { connection, tag, .. }: &Read) -> Output {
-    let (request, refusal) = (RequestKey::Tag(tag), Refusal::OVERLOADED);
-    Output::Reply { connection, response: ClientResponse::Refused { request, refusal } }
+fn refuse(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {
+    out.extend(limit.map(|limit| Output::Note(Note::LimitReached(limit))));
+    let (request, refusal) = (RequestKey::Tag(read.tag), Refusal::OVERLOADED);
+    out.push(Output::Reply { connection: read.connection, response: ClientResponse::Refused { request, refusal } });
 }
 
 /// Answers the client that waits for a command. If a follower forwarded the command, that follower answers.

@@ -12,6 +12,7 @@ use crate::{
     ids::{ConnectionId, Index},
     interface::{Note, Output},
     journal::{BlockRead, SnapshotSeal},
+    limits::Limit,
     message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
     replica::{Replica, snapshot::SnapshotEvent},
     service::{
@@ -101,7 +102,7 @@ impl<S: Service> Node<S> {
         }
         self.begin_snapshot_if_due(out);
         self.write_next_block(out);
-        self.replica.compact();
+        self.with_turn(out, Replica::compact);
     }
 
     /// Encodes the next block of the snapshot that is being taken, or seals the snapshot after its last block.
@@ -115,6 +116,8 @@ impl<S: Service> Node<S> {
         if written.is_none() && snapshotter.is_finished() {
             self.snapshotter = None;
             self.journal.seal_snapshot();
+        } else if written.is_none() {
+            Output::put_limit(out, Limit::SnapshotKeysPerStep);
         }
     }
 
@@ -182,7 +185,8 @@ impl<S: Service> Node<S> {
         if self.journal.snapshot() != Some(&block.seal) || block.number >= block.seal.blocks() {
             return Ok(Some(self.snapshot_response(block.tag, self.durable_snapshot())));
         }
-        if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, out) {
+        let reads_max = self.config.options.limits.snapshot_reads;
+        if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, reads_max, out) {
             return Err(Refusal::OVERLOADED);
         }
         self.replica.pin_snapshot(self.now);

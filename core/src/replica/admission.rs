@@ -25,6 +25,7 @@ use crate::{
     caller::Caller,
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
+    limits::Limit,
     message::{ClientResponse, Refusal, RequestKey},
     options::Options,
     send_window::{SendWindow, WINDOW_MIN},
@@ -36,8 +37,6 @@ use core::fmt;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The queue's limit in bytes. The limit on the number of commands alone would not bound memory.
-pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
 const WINDOW_MAX: u64 = 8 << 20;
 /// The send window's target delay is a quarter of the election timeout, but at most this long. There is a bound
@@ -45,8 +44,6 @@ const WINDOW_MAX: u64 = 8 << 20;
 const TARGET_DELAY_MAX: Span = Span::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts.
 const DELAY_MAX: u64 = 4;
-/// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
-const URGENT_QUOTA_BYTES: usize = 16 << 10;
 /// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
 /// [`BYPASS_MAX`] urgent commands are waiting.
 const BYPASS_RATIO: usize = 16;
@@ -321,11 +318,12 @@ impl Backlog {
         request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
             && connection
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
-                .is_none_or(|used| *used < URGENT_QUOTA_BYTES);
+                .is_none_or(|used| !turn.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
         if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, &request) {
             if self.is_congested(turn.now) {
                 self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
             }
+            turn.at_limit(Limit::QueueBytes, self.bytes >= options.limits.queue_bytes);
             return shed(turn, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
@@ -369,10 +367,11 @@ impl Backlog {
         other_commands: usize,
         request: &Request,
     ) -> Option<Span> {
+        let bytes_max = options.limits.queue_bytes;
         // Urgent commands have their own limits, so ordinary ones cannot crowd them out.
         let is_full = match request.is_urgent {
-            true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
-            false => self.len() + other_commands >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
+            true => self.urgent.len() >= options.queue_max || self.bytes >= bytes_max + bytes_max / 16,
+            false => self.len() + other_commands >= options.queue_max || self.bytes >= bytes_max,
         };
         let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
         if request.is_urgent || !is_overloaded {

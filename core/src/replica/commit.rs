@@ -23,17 +23,13 @@ use crate::{
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
+    limits::Limit,
     message::PeerMessage,
     options::Thrifty,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// Maximum number of entries in one answer to `Fetch`.
-const FETCH_ENTRIES: u64 = 256;
-/// Maximum payload bytes in one answer, unless a single entry is larger. Kept small so that answers do not delay new
-/// commits on the same link; catching up costs one round trip for each answer.
-const FETCH_BYTES: usize = 32 << 10;
 /// For how many election timeouts a fetch skips a silent member.
 const SILENT_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
@@ -284,7 +280,7 @@ impl Replica {
         let incomplete = self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
         let missing = self.lacks_batches() || incomplete;
         // Fetched batches are journalled, so a replica with a slow disk fetches later.
-        if self.commits.fetch.is_some() || !missing || self.is_snapshot_arriving() || turn.journal.is_backlogged() {
+        if self.commits.fetch.is_some() || !missing || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
         if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
@@ -297,7 +293,7 @@ impl Replica {
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
         let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
-        let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
+        let to = (from.0..=to.0).take(self.options.limits.fetch_entries).find(is_held).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges by its requests whether it is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
@@ -389,9 +385,11 @@ impl Replica {
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let end = last.0.min(self.log.last().0).min(first.plus(FETCH_ENTRIES - 1).0);
-        for at in first.0..=end {
-            if bytes >= FETCH_BYTES {
+        let (end, limits) = (last.0.min(self.log.last().0), &self.options.limits);
+        for (position, at) in (first.0..=end).enumerate() {
+            if turn.at_limit(Limit::FetchEntries, position >= limits.fetch_entries)
+                || turn.at_limit(Limit::FetchBytes, bytes >= limits.fetch_bytes)
+            {
                 break;
             }
             if let Some(batch) = self.log.committed(Index(at)) {
@@ -437,7 +435,7 @@ impl Replica {
         }
         let before = self.log.commit_index();
         for (index, batch) in &entries {
-            if self.log.is_within_gap_limit(*index) {
+            if self.log.is_within_gap(*index, self.options.limits.log_gap_entries) {
                 self.learn_batch(turn, *index, batch, Learned::Fetched);
             }
         }

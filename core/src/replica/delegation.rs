@@ -24,7 +24,7 @@ use super::{
     commit::ring_step,
     latency::{PeerLatency, SUSPECTED},
     leader::Leader,
-    replication::{Accept, RESEND_MAX, is_late},
+    replication::{Accept, is_late},
     retry_interval,
     timers::Timer,
     turn::Turn,
@@ -331,7 +331,7 @@ impl Replica {
             let retry_timeout = if running.targets.is_some() { retry_timeout } else { interval };
             is_late(now, running.sent, running.resent, retry_timeout, options)
         });
-        for (&index, running) in late.take(RESEND_MAX) {
+        for (&index, running) in late.take(options.limits.resend_proposals) {
             if let Some(targets) = running.targets.filter(|_| running.resent == 0) {
                 turn.note(Note::Widened { index });
                 latency.late_after(now.since(running.sent));

@@ -69,10 +69,6 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Maximum number of unacknowledged heartbeat rounds that are tracked at one time. Further rounds do not renew the
-/// lease.
-const ROUNDS_MAX: usize = 64;
-
 /// The lease that this member has granted.
 #[derive(Clone, Debug)]
 pub(super) struct Grants {
@@ -116,9 +112,11 @@ pub(super) struct LeaderLease {
 impl LeaderLease {
     /// Records that a heartbeat round is being sent.
     pub(super) fn heartbeat_sent(&mut self, round: u64, now: Time) {
-        if self.rounds.len() < ROUNDS_MAX {
-            self.rounds.push_back((round, now));
-        }
+        self.rounds.push_back((round, now));
+    }
+
+    pub(super) fn pending_rounds(&self) -> usize {
+        self.rounds.len()
     }
 
     /// Renews the lease from the latest round that a quorum has acknowledged by now. A member that acknowledged one

@@ -18,13 +18,14 @@ use crate::{
     configuration::WINDOW_MAX,
     history::ConfigurationHistory,
     ids::{Digest, Index, View},
+    limits::Limits,
     message::{PromiseEntry, Unknown},
 };
 use alloc::{boxed::Box, collections::VecDeque};
 use core::mem;
 
-/// A replica stores a batch at most this many indexes beyond its last entry. If it is further behind, it fetches first.
-pub const GAP_MAX: u64 = 1 << 16;
+/// The largest gap that a replica leaves in its log, whatever its options.
+const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
 /// records in the largest segment. A data directory that has lost more records is of no use to its cluster.
@@ -229,8 +230,8 @@ impl Log {
     }
 
     /// Whether `index` is close enough to the last entry to be stored.
-    pub fn is_within_gap_limit(&self, index: Index) -> bool {
-        index > Index::ZERO && index.0 <= self.last().0.saturating_add(GAP_MAX)
+    pub fn is_within_gap(&self, index: Index, gap_entries: usize) -> bool {
+        index > Index::ZERO && index.0 <= self.last().0.saturating_add(gap_entries as u64)
     }
 
     /// The batch accepted at `index`. Panics if there is none.
@@ -448,11 +449,17 @@ mod tests {
             |base, held, commit_index| check_gaps(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
         assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
         assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
-        // `is_within_gap_limit` and `check_gaps` must have the same limit.
+        // `is_within_gap` and `check_gaps` must have the same limit.
         let mut log = Log::above(Index::ZERO, history());
-        assert!(log.is_within_gap_limit(Index(GAP_MAX)) && !log.is_within_gap_limit(Index(GAP_MAX + 1)));
+        assert!(
+            log.is_within_gap(Index(GAP_MAX), GAP_MAX as usize)
+                && !log.is_within_gap(Index(GAP_MAX + 1), GAP_MAX as usize)
+        );
         log.restore(Index(7), LogEntry::default());
-        assert!(log.is_within_gap_limit(Index(GAP_MAX + 7)) && !log.is_within_gap_limit(Index(GAP_MAX + 8)));
+        assert!(
+            log.is_within_gap(Index(GAP_MAX + 7), GAP_MAX as usize)
+                && !log.is_within_gap(Index(GAP_MAX + 8), GAP_MAX as usize)
+        );
     }
 
     #[test]
@@ -482,6 +489,9 @@ mod tests {
             (log.base(), log.commit_index(), log.last(), log.is_empty()),
             (Index(100), Index(100), Index(100), true)
         );
-        assert!(log.is_within_gap_limit(Index(101)) && !log.is_within_gap_limit(Index(101 + GAP_MAX)));
+        assert!(
+            log.is_within_gap(Index(101), GAP_MAX as usize)
+                && !log.is_within_gap(Index(101 + GAP_MAX), GAP_MAX as usize)
+        );
     }
 }

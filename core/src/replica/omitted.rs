@@ -10,23 +10,16 @@
 //! the present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
 //! does not lead, and the next candidacy decides from other promises. A crash loses the batches and nothing else.
 
-use super::{
-    Replica, Role,
-    commit::next_after,
-    turn::Turn,
-    view_change::{CHUNK_ENTRIES, Candidate},
-};
+use super::{Replica, Role, commit::next_after, turn::Turn, view_change::Candidate};
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::Ignored,
+    limits::Limit,
     message::PeerMessage,
     time::Time,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
-
-/// No further batch is added to an answer once it has this many payload bytes.
-const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// The digest of each decided batch that a candidate lacks, and the members that have it.
 type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
@@ -69,7 +62,8 @@ impl Replica {
         else {
             return;
         };
-        let at_peer = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
+        let first = omitted.wanted.iter().take(self.options.limits.promise_entries);
+        let at_peer = first.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted = at_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
@@ -123,8 +117,11 @@ impl Replica {
         }
         self.reset_election_timer(turn);
         let (mut batches, mut bytes) = (Vec::new(), 0);
-        for &(index, digest) in wanted.iter().take(CHUNK_ENTRIES) {
-            if let Some(batch) = self.log.find(index, digest).filter(|_| bytes < ANSWER_BYTES_MAX) {
+        for &(index, digest) in wanted.iter().take(self.options.limits.promise_entries) {
+            if turn.at_limit(Limit::OmittedBytes, bytes >= self.options.limits.omitted_bytes) {
+                break;
+            }
+            if let Some(batch) = self.log.find(index, digest) {
                 bytes += batch.bytes().len();
                 batches.push((index, batch.clone()));
             }

@@ -35,6 +35,7 @@ use crate::{
     caller::Caller,
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output, StepDown},
+    limits::Limit,
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
     options::Delegate,
     time::{Span, Time},
@@ -234,7 +235,9 @@ impl Replica {
         if self.options.selects_members_by_latency() {
             leader.latency.heartbeat_sent(others, round, turn.now);
         }
-        leader.lease.heartbeat_sent(round, turn.now);
+        if !turn.at_limit(Limit::LeaseRounds, leader.lease.pending_rounds() >= self.options.limits.lease_rounds) {
+            leader.lease.heartbeat_sent(round, turn.now);
+        }
         if confirms && !self.reads.unsent.is_empty() {
             turn.note(Note::ReadQueued { index });
             let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.unsent));
@@ -295,7 +298,7 @@ impl Replica {
         let message = PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint };
         if turn.journal.covers(self.promise_ticket) {
             turn.send(NodeSet::only(from), message);
-        } else if !self.withheld.is_full() {
+        } else if !self.is_withheld_queue_full(turn) {
             self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
         }
     }

@@ -34,6 +34,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Learned, Note},
     journal::Record,
+    limits::Limit,
     message::{AcceptDigest, PeerMessage},
     options::{Options, Thrifty},
     send_window::SendWindow,
@@ -41,8 +42,6 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// Maximum number of proposals retransmitted at once, the oldest first.
-pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
@@ -243,7 +242,8 @@ impl Replica {
             let retry_timeout = if slot.targets.is_some() || slot.coordinator != me { retry_timeout } else { interval };
             is_late(turn.now, slot.sent, slot.resent, retry_timeout, options)
         });
-        let late: Vec<Index> = late.map(|(index, _)| index).take(RESEND_MAX).collect();
+        let late: Vec<Index> = late.map(|(index, _)| index).take(options.limits.resend_proposals).collect();
+        turn.at_limit(Limit::ResendProposals, late.len() == options.limits.resend_proposals);
         for index in late {
             let leader = self.role.leader();
             let coordinator = leader.window.at(index).expect("a late batch is in flight").coordinator;
@@ -342,7 +342,8 @@ impl Replica {
     ) -> bool {
         // A delegate's message never makes a node promise a view that the node itself owns.
         let known = view == self.promised || view > self.promised && view.node != self.me;
-        if !known || !self.log.is_within_gap_limit(index) || index <= self.log.base() || self.is_disk_behind(turn) {
+        let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
+        if !known || !is_within_gap || index <= self.log.base() || self.is_disk_behind(turn) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }
@@ -352,8 +353,19 @@ impl Replica {
 
     /// Whether the disk is so far behind that no more batches may be accepted.
     #[inline]
-    fn is_disk_behind(&self, turn: &Turn) -> bool {
-        self.withheld.is_full() || turn.journal.is_backlogged()
+    fn is_disk_behind(&self, turn: &mut Turn) -> bool {
+        self.is_withheld_queue_full(turn) || self.is_backlogged(turn)
+    }
+
+    #[inline]
+    pub(super) fn is_withheld_queue_full(&self, turn: &mut Turn) -> bool {
+        turn.at_limit(Limit::WithheldEffects, self.withheld.len() >= self.options.limits.withheld_effects)
+    }
+
+    /// Whether too many bytes are waiting for the disk.
+    #[inline]
+    pub(super) fn is_backlogged(&self, turn: &mut Turn) -> bool {
+        turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > self.options.limits.disk_backlog_bytes)
     }
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
@@ -366,7 +378,7 @@ impl Replica {
         if view > self.promised && view.node == self.me {
             return turn.ignore(Ignored::Impostor);
         }
-        if !self.log.is_within_gap_limit(index) {
+        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, self.options.limits.log_gap_entries)) {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             return turn.ignore(Ignored::OutOfRange);

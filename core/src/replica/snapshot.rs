@@ -39,6 +39,7 @@ use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Note, StepDown},
     journal::{BlockRead, SnapshotSeal},
+    limits::Limit,
     message::PeerMessage,
     options::{Options, Persistence, SNAPSHOT_BLOCK_MAX},
     time::{Span, Time},
@@ -46,8 +47,6 @@ use crate::{
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
-/// Maximum number of log entries removed in one step.
-const COMPACT_ENTRIES_MAX: u64 = 4096;
 /// After this many retries without an answer, another member is asked.
 const STALLS_MAX: u32 = 2;
 
@@ -341,7 +340,7 @@ impl Replica {
         if self.snapshots.pending_block_reads.iter().any(|(to, _, _)| *to == from) {
             return turn.ignore(Ignored::Duplicate);
         }
-        if turn.journal.read_block(next, turn.out) {
+        if turn.journal.read_block(next, self.options.limits.snapshot_reads, turn.out) {
             self.snapshots.pending_block_reads.push((from, seal, next));
         }
     }
@@ -432,9 +431,10 @@ impl Replica {
     }
 
     /// Removes a bounded number of entries that are in a durable snapshot.
-    pub fn compact(&mut self) {
+    pub fn compact(&mut self, turn: &mut Turn) {
         if self.wants_compaction() {
-            self.log.compact(self.snapshots.compact_to, COMPACT_ENTRIES_MAX);
+            self.log.compact(self.snapshots.compact_to, self.options.limits.compact_entries as u64);
+            turn.at_limit(Limit::CompactEntries, self.wants_compaction());
         }
     }
 }

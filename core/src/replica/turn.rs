@@ -9,6 +9,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
     journal::{Journal, Ticket},
+    limits::Limit,
     message::PeerMessage,
     time::Time,
 };
@@ -36,6 +37,15 @@ impl Turn<'_> {
     /// Reports that an input was ignored, and why.
     pub fn ignore(&mut self, why: Ignored) {
         self.note(Note::Ignored(why));
+    }
+
+    /// Returns `is_reached`, and reports the limit if it is reached.
+    #[inline(always)]
+    pub(crate) fn at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
+        if is_reached {
+            Output::put_limit(self.out, limit);
+        }
+        is_reached
     }
 
     /// Sends a message at once. Use it only for messages that do not depend on unsynced state.
@@ -79,10 +89,6 @@ pub enum Effect {
     EpochEntered,
 }
 
-/// Maximum number of effects held back. At this limit the replica accepts nothing more until the disk catches up, and
-/// peers retry their requests.
-pub const WITHHELD_MAX: usize = 1 << 16;
-
 /// Effects that wait for the disk, in the order in which they were caused.
 #[derive(Clone, Debug, Default)]
 pub struct WithheldEffects {
@@ -108,8 +114,8 @@ impl WithheldEffects {
         self.queue.iter().any(|(_, effect)| matches!(effect, Effect::Accepted { index: at, .. } if *at <= index))
     }
 
-    pub fn is_full(&self) -> bool {
-        self.queue.len() >= WITHHELD_MAX
+    pub fn len(&self) -> usize {
+        self.queue.len()
     }
 
     pub fn is_empty(&self) -> bool {

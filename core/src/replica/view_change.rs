@@ -56,7 +56,6 @@ use super::{
     choice::{Answer, Decision, decide, rules_out_later_entries},
     jitter,
     leader::Leader,
-    log::GAP_MAX,
     omitted::Omitted,
     timers::Timer,
     turn::{Effect, Turn},
@@ -65,6 +64,7 @@ use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
+    limits::Limit,
     message::{PeerMessage, Promise},
     options::Options,
     time::{Span, Time},
@@ -75,12 +75,6 @@ use alloc::{
     vec::Vec,
 };
 use core::mem;
-
-/// Maximum number of entries in one chunk of a promise.
-pub(super) const CHUNK_ENTRIES: usize = 128;
-/// Once a chunk has this many payload bytes, further batches are sent only as digests, as large batches always are.
-/// Chunks must stay small because a promise is retransmitted on a timer.
-const CHUNK_BYTES: usize = 4 << 10;
 
 /// The timeout of a candidacy doubles up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
@@ -361,14 +355,14 @@ impl Replica {
     }
 
     pub(super) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
-        let reach = self.log.last().plus(GAP_MAX);
+        let reach = self.log.last().plus(self.options.limits.log_gap_entries as u64);
         let Role::Candidate(candidate) = &mut self.role else {
             return turn.ignore(Ignored::Unasked);
         };
         if candidate.view != promise.view || !candidate.is_durable {
             return turn.ignore(Ignored::Unasked);
         }
-        if promise.end > reach {
+        if turn.at_limit(Limit::LogGapEntries, promise.end > reach) {
             // This node is too far behind to lead. It fetches first, while the candidacy times out.
             self.commits.note_chosen(promise.commit_index);
             return turn.ignore(Ignored::OutOfRange);
@@ -512,11 +506,11 @@ impl Replica {
             return self.higher_promise_seen(turn, view);
         }
         self.adopt_view(turn, view, None);
-        if self.withheld.is_full() {
+        if self.is_withheld_queue_full(turn) {
             return turn.ignore(Ignored::NotRunning);
         }
-        let chunk = self.promise_chunk(view, first);
-        if chunk.to < chunk.end {
+        let chunk = self.promise_chunk(turn, view, first);
+        if turn.at_limit(Limit::PromiseEntries, chunk.to < chunk.end) {
             // The candidate is alive, and asks for more.
             self.reset_election_timer(turn);
         }
@@ -524,21 +518,22 @@ impl Replica {
         self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
     }
 
-    fn promise_chunk(&self, view: View, from: Index) -> Promise {
+    fn promise_chunk(&self, turn: &mut Turn, view: View, from: Index) -> Promise {
         let end = self.log.last().next().max(from);
         let mut entries = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, limits) = (0, &self.options.limits);
         // Older indexes are covered by `compacted_below`.
         let mut to = from.max(self.log.first_reported()).min(end);
-        while to < end && entries.len() < CHUNK_ENTRIES {
+        while to < end && entries.len() < limits.promise_entries {
             if let Some(mut entry) = self.log.promise_entry(to) {
-                let omitted = entry.accepted.take_if(|(_, batch)| batch.is_large() || bytes >= CHUNK_BYTES);
+                let omitted = entry.accepted.take_if(|(_, batch)| batch.is_large() || bytes >= limits.promise_bytes);
                 entry.omitted = omitted.map(|(view, batch)| (view, batch.digest()));
                 bytes += entry.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len());
                 entries.push(entry);
             }
             to = to.next();
         }
+        turn.at_limit(Limit::PromiseBytes, bytes >= limits.promise_bytes);
         Promise {
             view,
             from,

@@ -18,10 +18,7 @@ pub(crate) mod snapshot;
 mod tape;
 
 pub use capture::{Capture, Captured};
-pub use session::{
-    BATCH_REPLY_BYTES_MAX, CACHED_REPLY_BYTES_MAX, CommandResult, IN_FLIGHT_MAX, Machine, SESSIONS_MAX, SnapshotPart,
-    StampFilter, classify_snapshot_part,
-};
+pub use session::{CommandResult, IN_FLIGHT_MAX, Machine, SnapshotPart, StampFilter, classify_snapshot_part};
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 
 use crate::{

@@ -27,9 +27,6 @@ use crate::{
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of keys visited in one call of [`Snapshotter::block`]. Keys created after the snapshot started count
-/// too, because skipping them takes time.
-const KEYS_PER_STEP_MAX: usize = 1024;
 /// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
 pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest parts hold a key with its value, or a session's cached reply.
@@ -137,7 +134,7 @@ impl Snapshotter {
         size: usize,
         consume: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        for _ in 0..KEYS_PER_STEP_MAX {
+        for _ in 0..machine.limits().snapshot_keys_per_step {
             if self.has_ended || self.stream.len() >= size {
                 break;
             }

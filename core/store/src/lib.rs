@@ -25,7 +25,7 @@
 //! model of etcd v3.
 //!
 //! There are two kinds of limits. [`Limits`] may differ between nodes, and only the proposing node enforces them. All
-//! others are part of the replicated behaviour: if one member had a different [`REPLY_MAX`], replicas would diverge.
+//! others, such as [`WorkLimits`], are part of the replicated behaviour.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]
@@ -40,6 +40,7 @@ pub mod recipes;
 pub mod text;
 mod backup;
 mod codec;
+mod limits;
 mod paging;
 mod reply;
 mod request;
@@ -48,10 +49,9 @@ mod watch;
 
 pub use backup::BackupFilter;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
+pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};
-pub use reply::{
-    BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, REPLY_MAX, Reply,
-};
+pub use reply::{BriefReply, DecodeReplyError, ExecutionError, Found, Metadata, OperationReply, Pair, Reply};
 pub use request::{
     BadRequest, Compare, Keys, OPERATIONS_MAX, Operation, Order, Part, Put, PutLease, Range, Relation, SortBy, Target,
     Transaction, check, encode, is_refresh, split_rewrites,

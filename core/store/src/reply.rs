@@ -19,19 +19,13 @@
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
-use super::codec::{Codec, Cursor, List, push_bytes, push_words};
+use super::{
+    codec::{Codec, Cursor, List, push_bytes, push_words},
+    limits::WorkLimits,
+};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span};
-
-/// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
-pub const REPLY_MAX: usize = 2 << 20;
-/// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
-pub(super) const REQUEST_VISITED_KEYS_MAX: usize = 100_000;
-/// Maximum bytes of watch events that the deletions of one revision may cause. The events of writes are bounded
-/// by the length of their request. Together, the two bounds let a watch get each revision in one message, unless it
-/// asks for previous entries: their size is unbounded, so such a watch may get a revision in several messages.
-pub(super) const DELETION_EVENT_BYTES_MAX: usize = 16 << 20;
 
 /// The revisions, version and lease of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -384,7 +378,7 @@ pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The offset in `out` at which the reply starts.
     start: usize,
-    /// Bytes that remain of [`REPLY_MAX`].
+    /// Bytes that remain of [`WorkLimits::reply_bytes`].
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
@@ -393,15 +387,15 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(out: &'a mut Vec<u8>) -> Self {
+    pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
         Self {
             out,
             start,
-            bytes_left: REPLY_MAX,
-            visits_left: REQUEST_VISITED_KEYS_MAX,
-            deletion_bytes_left: DELETION_EVENT_BYTES_MAX,
+            bytes_left: limits.reply_bytes,
+            visits_left: limits.request_keys,
+            deletion_bytes_left: limits.deletion_bytes,
         }
     }
 

@@ -6,7 +6,7 @@ use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
     Participant, RamCluster, Revision, Sequence, Span, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
-    service::{Access, ApplyContext, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
+    service::{Access, ApplyContext, Captured, RequestError, Service},
 };
 
 /// Answers `long` with a reply that exceeds the size limit for the replies of one batch.
@@ -15,7 +15,10 @@ struct LongReplyService;
 
 impl Service for LongReplyService {
     fn apply(&mut self, _: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        reply.resize(reply.len() + if request == b"long" { BATCH_REPLY_BYTES_MAX } else { 1 }, 0);
+        reply.resize(
+            reply.len() + if request == b"long" { iosdb_core::Limits::DEFAULT.batch_reply_bytes } else { 1 },
+            0,
+        );
     }
     fn revision(&self) -> Revision {
         Revision(0)

@@ -21,7 +21,7 @@ names!(NOTES, Note {
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
-    Admin { .. }
+    Admin { .. }, LimitReached(..)
 });
 
 names!(REASONS, Ignored {

@@ -180,15 +180,15 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
 fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
     let mut harness = with_half_full_segment();
     harness.fail(DiskError::Full).unwrap();
-    assert!(!harness.journal.is_backlogged());
+    assert!(!is_backlogged(&harness.journal));
     for index in 20..90 {
         harness.append(Record::Accepted { view: view(1), index: Index(index), batch: batch(1, 1 << 20) });
     }
     harness.settle();
-    assert!(harness.journal.is_backlogged());
+    assert!(is_backlogged(&harness.journal));
     harness.wake();
     harness.settle();
-    assert!(!harness.journal.is_backlogged());
+    assert!(!is_backlogged(&harness.journal));
 }
 
 #[test]
@@ -224,4 +224,8 @@ fn every_other_disk_error_stops_the_member() {
     harness.append(accepted(1, 1));
     harness.flush();
     assert_eq!(harness.fail(DiskError::Full), Err(Fault::Disk { file: FileId::Segment(1), error: DiskError::Full }));
+}
+
+fn is_backlogged(journal: &Journal) -> bool {
+    journal.backlog() > crate::Limits::DEFAULT.disk_backlog_bytes
 }

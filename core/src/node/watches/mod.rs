@@ -24,6 +24,7 @@ use crate::{
     caller::Caller,
     ids::{ConnectionId, Index, Revision},
     interface::Output,
+    limits::{Limit, Limits},
     message::{ClientResponse, Refusal, RequestKey},
     service::{EventCursor, KeyRange, Service},
     time::{Span, Time},
@@ -41,17 +42,13 @@ use index::KeyIndex;
 const BYTES_MAX: usize = 256 << 20;
 /// Bytes of memory that a watch uses in addition to its request and its keys.
 const WATCH_OVERHEAD_BYTES: usize = 400;
-/// Maximum bytes of events in one response. The response's last revision may take the total above this.
-const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
-/// Maximum bytes of events in one step.
-const BYTES_PER_STEP: usize = 1 << 20;
-/// Each watch that is served is charged this many bytes of [`BYTES_PER_STEP`], even if it has no events.
+/// Each watch that is served is charged this many bytes of the step's limit, even if it has no events.
 const SERVE_COST_BYTES: usize = 128;
 /// A watch that is still behind after being served is charged this many extra bytes, because it has scanned many
 /// changes.
-const LONG_SCAN_COST_BYTES: usize = BYTES_PER_STEP / 8;
+const LONG_SCAN_COST_BYTES: usize = Limits::DEFAULT.watch_bytes_per_step / 8;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
 
@@ -306,9 +303,9 @@ impl Watches {
     // ---- Responses.
 
     /// Sends events, a bounded amount in each step.
-    pub fn serve<S: Service>(&mut self, service: &S, out: &mut Vec<Output>) {
+    pub fn serve<S: Service>(&mut self, service: &S, limits: &Limits, out: &mut Vec<Output>) {
         let (mut bytes, mut cached) = (0, None);
-        while bytes < BYTES_PER_STEP
+        while bytes < limits.watch_bytes_per_step
             && let Some(id) = self.queue.pop_front()
         {
             let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
@@ -327,7 +324,7 @@ impl Watches {
                 continue;
             }
             bytes += SERVE_COST_BYTES;
-            match watch.send(service, self.seen, id, &mut cached, out) {
+            match watch.send(service, self.seen, id, limits.watch_response_bytes, &mut cached, out) {
                 Ok(sent_bytes) => bytes += sent_bytes,
                 Err(refusal) => {
                     self.refuse(id, refusal, out);
@@ -338,6 +335,9 @@ impl Watches {
                 bytes += LONG_SCAN_COST_BYTES;
                 self.enqueue(id);
             }
+        }
+        if !self.queue.is_empty() {
+            Output::put_limit(out, Limit::WatchBytesPerStep);
         }
     }
 
@@ -400,12 +400,13 @@ impl Watch {
         service: &S,
         seen: Revision,
         (connection, tag): WatchId,
+        bytes_max: usize,
         cached: &mut Option<CachedResponse>,
         out: &mut Vec<Output>,
     ) -> Result<usize, Refusal> {
         let mut events = Bytes::new();
         if self.is_behind && self.credit > 0 {
-            let room = RESPONSE_BYTES_MAX.min(self.credit as usize);
+            let room = bytes_max.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
             let same = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
             let next;
@@ -422,6 +423,9 @@ impl Watch {
             // events.
             self.is_response_due |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
+            if self.is_behind && events.len() >= bytes_max {
+                Output::put_limit(out, Limit::WatchResponseBytes);
+            }
         } else if !self.is_behind {
             self.next = self.next.max(seen.next());
         }

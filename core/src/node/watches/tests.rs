@@ -164,7 +164,7 @@ impl World {
         let mut out = Vec::new();
         self.now = self.now + Span::millis(300);
         self.watches.maintain(&self.service, self.now, true, Span::secs(1), &mut out);
-        self.watches.serve(&self.service, &mut out);
+        self.watches.serve(&self.service, &Limits::DEFAULT, &mut out);
         for output in out {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
             match response {
@@ -266,7 +266,7 @@ fn identical_watches_share_event_buffers() {
     world.write();
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.service, &mut out);
+    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
     let payload = |output: &Output| match output {
         Output::Reply { response: ClientResponse::Events { payload, .. }, .. } => payload.as_ptr(),
         other => panic!("{other:?}"),
@@ -297,7 +297,7 @@ fn oversized_revision_cancels_watch() {
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.service, &mut out);
+    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
     let [Output::Reply { response: ClientResponse::Refused { request, refusal }, .. }] = &out[..] else {
         panic!("{} outputs", out.len())
     };
@@ -316,7 +316,7 @@ fn compaction_triggers_progress_notification() {
         out.clear();
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, Time::ZERO + Span::secs(seconds), true, Span::secs(1), &mut out);
-        world.watches.serve(&world.service, &mut out);
+        world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
         out.len()
     };
     assert_eq!(count_responses(&mut world, 10), 1, "the watch is open");

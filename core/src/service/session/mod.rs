@@ -21,13 +21,13 @@
 //! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
 //! applied the same batches therefore have the same sessions.
 //!
-//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. No session is evicted to
-//! make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood of
-//! new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
-//! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share a budget of
-//! [`CACHED_REPLY_BYTES_MAX`]. The replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
+//! **Bounds.** There are at most [`Limits::sessions`] sessions. A further `Register` is refused. No session is evicted
+//! to make room, not even the one that has been silent longest: its client might be waiting for an answer, and a flood
+//! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
+//! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
+//! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
-//! **Brief replies.** Once [`CACHED_REPLY_BYTES_MAX`] is used up, a long reply is still delivered, but only its
+//! **Brief replies.** Once that budget is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
 //! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
 //! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
@@ -40,7 +40,6 @@ mod table;
 
 pub use counting::StampFilter;
 pub use replies::IN_FLIGHT_MAX;
-pub use table::{CACHED_REPLY_BYTES_MAX, SESSIONS_MAX};
 
 use super::{Access, ApplyContext, PREFETCH_MAX, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
@@ -51,6 +50,7 @@ use crate::{
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
+    limits::{Limit, Limits},
     message::Refusal,
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
@@ -59,10 +59,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
-
-/// Once the replies of one batch have this many bytes, its remaining requests are refused without execution. Otherwise
-/// a batch of reads of large values could need a thousand times its own size in memory.
-pub const BATCH_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// The result of a command, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,6 +112,7 @@ impl CommandResult {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Machine<S> {
     service: S,
+    limits: Limits,
     sessions: Sessions,
     applied: Index,
     log_time: Time,
@@ -172,6 +169,7 @@ impl<S: Service> Machine<S> {
     pub fn new(service: S, ttl: Span) -> Self {
         Self {
             service,
+            limits: Limits::DEFAULT,
             sessions: Sessions::new(ttl),
             applied: Index::ZERO,
             log_time: Time::ZERO,
@@ -179,6 +177,15 @@ impl<S: Service> Machine<S> {
             origin: Origin::Empty,
             capture: SnapshotStage::Idle,
         }
+    }
+
+    /// Replaces the default limits of a state without sessions.
+    pub fn with_limits(self, limits: Limits) -> Self {
+        Self { limits, ..self }
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
     }
 
     /// Applies the replicated settings to the next batches.
@@ -234,7 +241,9 @@ impl<S: Service> Machine<S> {
                 next.for_each(drop);
             }
             let answer = match command {
-                Command::Register => self.register(SessionId { index: self.origin.session_index(index), position }),
+                Command::Register => {
+                    self.register(SessionId { index: self.origin.session_index(index), position }, out)
+                }
                 Command::Request { session, sequence, acked, payload } => {
                     let request = Request { index, position, caller, session, sequence, acked, payload };
                     self.request(&request, &mut replies, out)
@@ -252,16 +261,18 @@ impl<S: Service> Machine<S> {
         replies.distribute(&mut answers[first..]);
     }
 
-    fn register(&mut self, session: SessionId) -> CommandResult {
-        if !self.sessions.register(session, self.log_time) {
+    fn register(&mut self, session: SessionId, out: &mut Vec<Output>) -> CommandResult {
+        if self.sessions.len() >= self.limits.sessions {
+            Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }
+        self.sessions.register(session, self.log_time);
         CommandResult::Registered { session, ttl: self.sessions.ttl() }
     }
 
     fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
-        let answer = self.sessions.with_replies(id, self.log_time, |session, room| {
+        let answer = self.sessions.with_replies(id, self.log_time, |session, cached_bytes| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
                 Lookup::Stale => CommandResult::Stale,
@@ -270,13 +281,19 @@ impl<S: Service> Machine<S> {
                     out.push(Output::Note(Note::Repeated { session: id, sequence }));
                     replies.repeat(position, kept)
                 }
-                Lookup::New if replies.bytes.len() >= BATCH_REPLY_BYTES_MAX => CommandResult::Overloaded,
+                Lookup::New if replies.bytes.len() >= self.limits.batch_reply_bytes => {
+                    Output::put_limit(out, Limit::BatchReplyBytes);
+                    CommandResult::Overloaded
+                }
                 Lookup::New => {
                     let at = ApplyContext { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
-                    session
-                        .insert(sequence, revision, reply, room, |brief| self.service.write_brief_reply(reply, brief));
+                    let room = self.limits.cached_reply_bytes - cached_bytes;
+                    session.insert(sequence, revision, reply, room, |brief| {
+                        Output::put_limit(out, Limit::CachedReplyBytes);
+                        self.service.write_brief_reply(reply, brief);
+                    });
                     Output::put_note(out, Note::Executed { index, position, session: id, sequence });
                     CommandResult::Reply { revision, payload: Bytes::new(), first: true }
                 }
@@ -418,7 +435,13 @@ impl<S: Service> Machine<S> {
 
     /// An empty state with these values, ready to restore a snapshot taken at `applied`.
     pub fn blank(&self, applied: Index, log_time: Time, counting: StampFilter) -> Self {
-        Self { applied, log_time, counting, ..Self::new(self.service.blank(), self.sessions.ttl()) }
+        Self {
+            applied,
+            log_time,
+            counting,
+            limits: self.limits,
+            ..Self::new(self.service.blank(), self.sessions.ttl())
+        }
     }
 
     /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry.
@@ -432,7 +455,14 @@ impl<S: Service> Machine<S> {
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(sessions) };
         // View numbers restart in the new cluster, so an old view must not decide which stamps count.
         let (applied, log_time, counting) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
-        Self { applied, log_time, counting, origin, ..Self::new(self.service, self.sessions.ttl()) }
+        Self {
+            applied,
+            log_time,
+            counting,
+            origin,
+            limits: self.limits,
+            ..Self::new(self.service, self.sessions.ttl())
+        }
     }
 
     /// Restores one part of a snapshot; parts must come in order. Returns false if the part is invalid.
@@ -444,12 +474,18 @@ impl<S: Service> Machine<S> {
                     let id = SessionId { index: Index(index), position };
                     // A client may acknowledge any number, so any mark is valid.
                     id.index <= self.origin.session_index(self.applied)
+                        && self.sessions.len() < self.limits.sessions
                         && self.sessions.restore(id, Time(active), Sequence(mark))
                 }),
                 _ => false,
             },
             tag if tag == PartTag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
-                self.sessions.restore_reply(Sequence(sequence), Revision(revision), reply)
+                self.sessions.restore_reply(
+                    Sequence(sequence),
+                    Revision(revision),
+                    reply,
+                    self.limits.cached_reply_bytes,
+                )
             }),
             tag if tag == PartTag::Origin as u8 => match words(rest) {
                 Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),

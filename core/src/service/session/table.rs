@@ -13,12 +13,6 @@ use crate::{
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 
-/// Maximum number of open sessions. Each takes about 4 KiB if its reply window is full of short replies.
-pub const SESSIONS_MAX: usize = 1 << 16;
-
-/// Maximum bytes of long replies cached across all sessions. A reply is *long* if it does not fit into its slot.
-pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
-
 /// The open sessions.
 ///
 /// - `expiry_queue` has one entry for each session, timed at or before the session's expiry. Requests are far more
@@ -113,11 +107,7 @@ impl Sessions {
         }
     }
 
-    /// Opens a session. Returns false if [`SESSIONS_MAX`] sessions are already open.
-    pub fn register(&mut self, id: SessionId, now: Time) -> bool {
-        if self.by_id.len() >= SESSIONS_MAX {
-            return false;
-        }
+    pub fn register(&mut self, id: SessionId, now: Time) {
         self.save_for_snapshot(id);
         let check_at = now + self.ttl;
         let mut session = Session { replies: Replies::new(), last_active: now, check_at, hash: 0 };
@@ -126,7 +116,6 @@ impl Sessions {
         self.expiry_queue.insert((check_at, id));
         let before = self.by_id.insert(id, session);
         assert!(before.is_none(), "session {id} registered twice");
-        true
     }
 
     pub fn close(&mut self, id: SessionId) {
@@ -143,7 +132,7 @@ impl Sessions {
         self.with_replies(id, now, |_, _| ()).is_some()
     }
 
-    /// Keeps a session alive, and calls `update` with the session's replies and the number of bytes still free for long
+    /// Keeps a session alive, and calls `update` with the session's replies and the bytes of all sessions' long
     /// replies. Returns `None` if the session is not open.
     pub fn with_replies<T>(
         &mut self,
@@ -155,7 +144,7 @@ impl Sessions {
         let session = self.by_id.get_mut(&id)?;
         let (hash_before, bytes_before) = (session.hash, session.replies.shared_bytes());
         session.last_active = now;
-        let result = update(&mut session.replies, CACHED_REPLY_BYTES_MAX - self.cached_bytes);
+        let result = update(&mut session.replies, self.cached_bytes);
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_sub(hash_before).wrapping_add(session.hash);
         self.cached_bytes = self.cached_bytes - bytes_before + session.replies.shared_bytes();
@@ -200,10 +189,9 @@ impl Sessions {
         captured
     }
 
-    /// Restores a session from a snapshot. Returns false if there are too many sessions, or their ids are out of order.
+    /// Restores a session from a snapshot. Returns false if the ids of the sessions are out of order.
     pub fn restore(&mut self, id: SessionId, last_active: Time, mark: Sequence) -> bool {
-        let in_order = self.by_id.last_key_value().is_none_or(|(last, _)| *last < id);
-        if !in_order || self.by_id.len() >= SESSIONS_MAX {
+        if self.by_id.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return false;
         }
         let check_at = last_active + self.ttl;
@@ -217,8 +205,8 @@ impl Sessions {
     }
 
     /// Restores a reply of the most recently restored session. Returns false if the reply is invalid for that session.
-    pub fn restore_reply(&mut self, sequence: Sequence, revision: Revision, reply: &[u8]) -> bool {
-        let free_bytes = CACHED_REPLY_BYTES_MAX - self.cached_bytes;
+    pub fn restore_reply(&mut self, sequence: Sequence, revision: Revision, reply: &[u8], bytes_max: usize) -> bool {
+        let free_bytes = bytes_max - self.cached_bytes;
         let Some((id, last_active)) = self.by_id.last_key_value().map(|(id, session)| (*id, session.last_active))
         else {
             return false;

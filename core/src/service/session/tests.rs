@@ -272,10 +272,10 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
 fn full_session_table_refuses_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();
-    (0..SESSIONS_MAX).for_each(|_| batch.push(&Command::Register));
+    (0..Limits::DEFAULT.sessions).for_each(|_| batch.push(&Command::Register));
     let answers = log.apply_batch(&batch.finish(Stamp::without_leader(Time(0))));
     assert_eq!(answers.iter().filter(|answer| **answer == CommandResult::Overloaded).count(), 1);
-    assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), SESSIONS_MAX));
+    assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), Limits::DEFAULT.sessions));
     assert_eq!(CommandResult::Overloaded.refusal(), Some(Refusal::OVERLOADED));
     let request = log.request(0, 1, 0);
     assert_eq!(log.apply_one(request), reply(1, true));
@@ -288,11 +288,12 @@ fn reply_over_cache_limit_is_cached_in_brief_form() {
     let mut sessions = Sessions::new(TTL);
     let id = SessionId { index: Index(1), position: 0 };
     sessions.register(id, Time(0));
-    let long = vec![7; CACHED_REPLY_BYTES_MAX - 10];
-    sessions.with_replies(id, Time(0), |session, free_bytes| {
-        session.insert(Sequence(1), Revision(1), &long, free_bytes, |_| ())
+    let long = vec![7; Limits::DEFAULT.cached_reply_bytes - 10];
+    sessions.with_replies(id, Time(0), |session, _| {
+        session.insert(Sequence(1), Revision(1), &long, long.len() + 10, |_| ())
     });
-    sessions.with_replies(id, Time(0), |session, free_bytes| {
+    sessions.with_replies(id, Time(0), |session, cached_bytes| {
+        let free_bytes = Limits::DEFAULT.cached_reply_bytes - cached_bytes;
         assert_eq!(free_bytes, 10);
         session.insert(Sequence(2), Revision(2), &[0; 39], free_bytes, |brief| brief.extend_from_slice(b"brief"));
         session.insert(Sequence(3), Revision(2), &[0; 38], free_bytes, |_| panic!("short replies are always cached"));
@@ -305,7 +306,7 @@ fn reply_over_cache_limit_is_cached_in_brief_form() {
     });
     assert_eq!(sessions.audit(false), Ok(()));
     sessions.with_replies(id, Time(0), |session, _| session.acknowledge(Sequence(1)));
-    sessions.with_replies(id, Time(0), |_, free_bytes| assert_eq!(free_bytes, CACHED_REPLY_BYTES_MAX));
+    sessions.with_replies(id, Time(0), |_, cached_bytes| assert_eq!(cached_bytes, 0));
     assert_eq!(sessions.audit(false), Ok(()));
 }
 
@@ -318,7 +319,7 @@ fn the_replies_of_one_batch_are_bounded() {
     }
     let batch = batch.finish(Stamp::without_leader(Time(0)));
     let answers = log.apply_batch(&batch);
-    let admitted_count = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
+    let admitted_count = Limits::DEFAULT.batch_reply_bytes / 25_508 + 1;
     assert_eq!(log.executed(), admitted_count);
     assert!(answers[..admitted_count].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
     assert!(answers[admitted_count..].iter().all(|answer| *answer == CommandResult::Overloaded));

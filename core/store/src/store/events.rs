@@ -4,12 +4,9 @@ use super::{
     Store,
     history::{Change, Position, StateAfter},
 };
-use crate::{Event, Metadata, Pair, REPLY_MAX, Watch, codec::Codec};
+use crate::{Event, Metadata, Pair, Watch, codec::Codec};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, service::EventCursor};
-
-/// Maximum number of changes that one call scans.
-const SCANNED_CHANGES_MAX: usize = 10_000;
 
 impl Store {
     /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
@@ -26,11 +23,11 @@ impl Store {
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
             if change.revision != revision {
-                if out.len() - start >= bytes_max || visited >= SCANNED_CHANGES_MAX {
+                if out.len() - start >= bytes_max || visited >= self.work_limits.scanned_changes {
                     return change.revision.into();
                 }
                 (revision, revision_start) = (change.revision, out.len());
-            } else if watch.previous && out.len() - revision_start >= bytes_max.max(REPLY_MAX) {
+            } else if watch.previous && out.len() - revision_start >= bytes_max.max(self.work_limits.reply_bytes) {
                 if revision_start > start {
                     // Leave this revision to the next message. A partial revision never shares a message with other
                     // revisions, so that the client need not parse the message to separate them.

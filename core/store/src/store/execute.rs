@@ -17,11 +17,6 @@ use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::ApplyContext};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one key.
-/// The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches bounds the
-/// latency of a batch.
-const EXPIRED_KEYS_MAX: usize = 10_000;
-
 /// A request that is being executed.
 struct Execution<'a> {
     at: &'a ApplyContext<'a>,
@@ -38,7 +33,7 @@ impl Store {
         let start = self.history.end();
         let mut execution =
             Execution { at, revision: Revision(self.revision.0 + 1), operation_count: 0, may_rewrite: false };
-        let mut writer = Writer::new(reply);
+        let mut writer = Writer::new(reply, &self.work_limits);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(error) = result {
             self.undo(start);
@@ -157,7 +152,7 @@ impl Store {
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-            if !self.leases.can_attach(lease, key) {
+            if !self.leases.can_attach(lease, key, self.work_limits.deletion_bytes) {
                 return Err(ExecutionError::TooLarge);
             }
         }
@@ -304,7 +299,7 @@ impl Store {
     /// Revokes expired leases.
     pub(super) fn expire_leases(&mut self) {
         let mut keys = 0;
-        while keys < EXPIRED_KEYS_MAX
+        while keys < self.work_limits.expired_keys
             && let Some(lease) = self.leases.next_expired(self.log_time)
         {
             let start = self.history.end();

@@ -4,7 +4,7 @@
 //! neither does a pause of the leader: no lease expires because of the pause when the leader resumes.
 
 use super::key::Key;
-use crate::{reply::DELETION_EVENT_BYTES_MAX, watch::deletion_bytes};
+use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
@@ -97,9 +97,9 @@ impl Leases {
 
     /// Whether the lease has room for this key, or already holds it. The deletions of all keys of a lease must fit into
     /// one watch message.
-    pub fn can_attach(&self, lease: LeaseId, key: &[u8]) -> bool {
+    pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
-        lease.deletion_bytes + deletion_bytes(key) <= DELETION_EVENT_BYTES_MAX || lease.keys.contains(&Key::new(key))
+        lease.deletion_bytes + deletion_bytes(key) <= bytes_max || lease.keys.contains(&Key::new(key))
     }
 
     pub fn count(&self) -> usize {

@@ -17,7 +17,7 @@ pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 
 use crate::{
-    Keys, List, Metadata, Operation, Pair, Watch, is_refresh,
+    Keys, List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
     reply::{self, Writer},
     request,
 };
@@ -72,6 +72,7 @@ const ALARMS_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Store {
     limits: Limits,
+    work_limits: WorkLimits,
     /// The history is compacted when it exceeds this many bytes. All members have the same setting.
     history_bytes: u64,
     revision: Revision,
@@ -127,8 +128,14 @@ impl Default for Store {
 impl Store {
     /// An empty store.
     pub fn new(limits: Limits) -> Self {
+        Self::with_work_limits(limits, WorkLimits::DEFAULT)
+    }
+
+    /// An empty store. All members of its cluster must have the same `work_limits`.
+    pub fn with_work_limits(limits: Limits, work_limits: WorkLimits) -> Self {
         Self {
             limits,
+            work_limits,
             history_bytes: DEFAULT_HISTORY_BYTES,
             revision: Revision(1),
             log_time: Time::ZERO,
@@ -253,7 +260,7 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = Writer::new(reply);
+        let mut writer = Writer::new(reply, &self.work_limits);
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }
@@ -362,7 +369,7 @@ impl Service for Store {
     }
 
     fn blank(&self) -> Self {
-        Self { history_bytes: self.history_bytes, ..Self::new(self.limits) }
+        Self { history_bytes: self.history_bytes, ..Self::with_work_limits(self.limits, self.work_limits) }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {

@@ -2,16 +2,12 @@
 
 use super::{Entry, Store, key::Key};
 use crate::{
-    Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target,
-    reply::{REQUEST_VISITED_KEYS_MAX, Writer},
+    Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
+    reply::Writer,
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
-
-/// Maximum number of keys that one range visits, unless it only counts or must be sorted. This keeps other requests
-/// from waiting behind a long read. A reply that hits the limit includes the key at which to continue.
-pub const VISITED_MAX: usize = 10_000;
 
 /// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -116,7 +112,8 @@ impl Store {
             found.end(self.len() as u64 > u64::from(range.limit), b"");
             return Ok(());
         }
-        let visited_max = if range.part == Part::Count { REQUEST_VISITED_KEYS_MAX } else { VISITED_MAX };
+        let WorkLimits { request_keys, range_keys, .. } = self.work_limits;
+        let visited_max = if range.part == Part::Count { request_keys } else { range_keys };
         for (visited, (key, entry)) in self.entries_at(range.keys, at).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);

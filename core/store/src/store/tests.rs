@@ -315,7 +315,7 @@ fn long_range_is_paginated_at_one_revision() {
 
     assert_eq!(show(&harness.run(&[put(b"z", b""), READ_ALL])), TOO_LARGE);
     assert_eq!(harness.store.get(b"z"), None);
-    for key in 0..=read::VISITED_MAX as u32 {
+    for key in 0..=WorkLimits::DEFAULT.range_keys as u32 {
         let at = ApplyContext {
             index: Index(harness.index),
             position: key,
@@ -455,7 +455,7 @@ fn the_deletions_of_one_revision_fit_into_one_message() {
         Operation::Put(Put { key, value: Some(b""), lease: PutLease::To(LeaseId(lease)), previous: false })
     };
     let attached = keys.iter().take_while(|key| !show(&harness.run(&[attach(key, 1)])).contains("refused")).count();
-    assert_eq!(attached, reply::DELETION_EVENT_BYTES_MAX / 100_053);
+    assert_eq!(attached, WorkLimits::DEFAULT.deletion_bytes / 100_053);
     assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "the key is already attached");
     keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
     let (delete_all, revoke) = (

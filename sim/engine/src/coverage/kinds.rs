@@ -90,8 +90,8 @@ kinds! {
     OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {
-        DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision
-    } never { Malformed TooLarge };
+        DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
+    } never { Malformed };
     // The recipes whose claims were held. `Report::Leader` stands for the remaining recipe, the observer.
     ClaimKind { Lock Election Semaphore Lease Contender };
     RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };
@@ -104,8 +104,8 @@ kinds! {
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
-        NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased
-    } never { Stranger Impostor OutOfRange UnknownOp };
+        NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
+    } never { Stranger Impostor UnknownOp };
     // A leader stops because of divergent state only if no majority can agree with its state.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };

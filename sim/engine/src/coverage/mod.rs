@@ -1,13 +1,15 @@
 //! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
 //! The goals are: situations, marked by `sometimes!` where they are detected; the methods of etcd; the variants of
-//! messages and options ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach
-//! each goal, and `sim covers` fails if a goal is never reached or a counter stays at zero.
+//! messages and options ([`kinds`]); the limits of settings ([`limits`]); and the limits of the code ([`lowered`]). A
+//! campaign counts the runs that reach each goal, and `sim covers` fails if a goal is never reached or a counter stays
+//! at zero.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
 
 mod kinds;
 pub(crate) mod limits;
+pub(crate) mod lowered;
 mod store;
 
 use crate::scenario::Scenario;
@@ -105,6 +107,14 @@ marks! {
     TransferWithoutQuorum = "transfer_without_quorum",
     /// A successor leads while the old leader is paused or cannot hear it, and the old lease has not run out.
     TransferFromUnreachableLeader = "transfer_from_silenced",
+    /// A leader is asked to hand over after a change of the configuration is chosen, and before its epoch ends.
+    TransferDuringChange = "transfer_during_change",
+    /// A member enters a new epoch while a member repairs its log or waits for a snapshot of its lost state.
+    ChangeDuringRepair = "change_during_repair",
+    /// A member sends the events of one revision in several messages.
+    RevisionFragmented = "revision_fragmented",
+    /// A retried write gets the brief form of its reply, because the sessions had no room for the whole reply.
+    BriefReply = "brief_reply",
     /// During faults, the stable members have been undisturbed for so long that they must answer a client, and they do.
     ServedDuringFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
@@ -171,17 +181,19 @@ macro_rules! sometimes {
 pub(crate) use sometimes;
 
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
-const GOAL_COUNT: usize = FIRST_LIMIT + limits::COUNT;
+const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();
 const FIRST_KIND: usize = FIRST_METHOD + METHODS.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
+const FIRST_LOWERED: usize = FIRST_LIMIT + limits::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
     let marks = marks.chain(METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
-    marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting")))
+    let lowered = lowered::LOWERED.iter().map(|limit| (format!("limit_reached:{}", limit.key), "a limit of the code"));
+    marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting"))).chain(lowered)
 }
 
 /// The goals that a run reached.
@@ -211,6 +223,11 @@ impl Coverage {
     /// Records that the gateway has answered a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
         self.set(FIRST_METHOD + METHODS.iter().position(|other| *other == path).expect("the method is served"));
+    }
+
+    /// Records that the run has reached the limit with this key.
+    pub fn record_limit(&mut self, key: &str) {
+        self.set(FIRST_LOWERED + lowered::position(key));
     }
 
     /// Records the kind of a request.

@@ -2,7 +2,7 @@
 //!
 //! The patterns here name every variant and field, so a new option is a compile error until it is listed.
 
-use super::Coverage;
+use super::{Coverage, Mark};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, PutLease, Range, Reply, Watch};
 
@@ -126,7 +126,8 @@ impl Coverage {
                 outcomes.iter().for_each(|outcome: &OperationReply<'_>| self.record_variant(outcome));
             }
             Ok(Reply::Refused(error)) => self.record_variant(&error),
-            Ok(Reply::Brief(_)) | Err(_) => {}
+            Ok(Reply::Brief(_)) => self.insert(Mark::BriefReply),
+            Err(_) => {}
         }
     }
 

@@ -38,8 +38,11 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if scenario.cluster.nodes > 1 && draw.coin() && may_stop_members {
         resize_cluster(draw, scenario);
     }
-    // In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any
-    // epoch.
+    size_timeouts_for_all_epochs(scenario);
+}
+
+/// In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any epoch.
+pub(super) fn size_timeouts_for_all_epochs(scenario: &mut Scenario) {
     let initial_window = scenario.cluster.window;
     let configurations = scenario.configurations().expect("every planned change is valid");
     scenario.cluster.window =
@@ -211,7 +214,7 @@ fn after_election(draw: &mut Draw) -> Condition {
     when(NodeSelector::Any, EventKind::OpensWindow, draw.range(1, 4) as u32, delay)
 }
 
-fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
+pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
     let widest = if cluster.index_exclusivity { 32 } else { 64 };
     let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, widest) });

@@ -37,6 +37,8 @@ pub(crate) enum Substream {
     Changes,
     /// The clients with random requests, and their alarms and quota.
     RandomRequests,
+    /// Which limits of the code are lowered, and how far.
+    LoweredLimits,
     /// Whether the log is bounded by its size in bytes, and how tightly.
     ByteLimits = 16,
     /// The number of bank clients.

@@ -69,7 +69,10 @@ pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut
 mod tests {
     use super::*;
     use crate::{
-        coverage::limits::{COUNT, covered, names},
+        coverage::{
+            limits::{COUNT, covered, names},
+            lowered::LOWERED,
+        },
         generator::{Profile, generate},
     };
 
@@ -111,7 +114,8 @@ mod tests {
         let numeric_keys =
             numeric_keys.chain(Workload::KEYS.iter().filter(|key| workload.get(key).is_some_and(is_number)));
         for key in numeric_keys {
-            let listed = CLUSTER.iter().chain(WORKLOAD).any(|(known, _)| known == key);
+            let listed = CLUSTER.iter().chain(WORKLOAD).any(|(known, _)| known == key)
+                || LOWERED.iter().any(|limit| limit.key == *key);
             assert!(listed != UNLISTED_KEYS.contains(key), "{key}");
         }
         let mut runs = [0; COUNT];

@@ -9,6 +9,7 @@
 
 mod changes;
 mod cluster;
+mod combinations;
 mod contested_index;
 mod etcd;
 mod faults;
@@ -17,6 +18,7 @@ mod guided;
 mod handovers;
 mod limits;
 mod links;
+mod lowered_limits;
 mod overload;
 mod points;
 mod random_requests;
@@ -130,7 +132,15 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
 
 fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
-    if substream.one_in(OVERLOAD_ONE_IN) { limited_resources(draw, &mut substream, seed) } else { swarm(draw, seed) }
+    if substream.one_in(OVERLOAD_ONE_IN) {
+        return limited_resources(draw, &mut substream, seed);
+    }
+    let mut scenario = swarm(draw, seed);
+    let mut substream = Draw::substream(seed, Substream::LoweredLimits);
+    if substream.one_in(3) {
+        lowered_limits::lower_limits(&mut substream, &mut scenario);
+    }
+    scenario
 }
 
 /// A scenario with limited resources: either a cluster built for overload throughout the run, or an ordinary swarm
@@ -345,12 +355,14 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
 
 /// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
 /// so just over a third of all seeds commit one to three changes. Changes are drawn last, because they must be
-/// compatible with the rest of the scenario.
+/// compatible with the rest of the scenario. A third of the other seeds combine changes with transfers and repairs.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
     // Slightly more than half, because most dedicated overload seeds have no change.
     if draw.range(1, 16) <= 9 {
         changes(&mut draw, scenario, calm);
+    } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && draw.one_in(3) {
+        combinations::combinations(&mut draw, scenario);
     }
 }
 
@@ -448,7 +460,9 @@ pub(super) mod tests {
                 }
                 _ => false,
             };
-            (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
+            // Limits are lowered after the dry run, and move its points.
+            let has_default_limits = scenario.cluster.options.limits == iosdb_core::Limits::DEFAULT;
+            has_default_limits && (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
         let runs = (0..600).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);

@@ -184,7 +184,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
 /// answered. Faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
-fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
     if cluster.lease.is_some() {

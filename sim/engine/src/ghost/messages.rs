@@ -10,6 +10,7 @@ use iosdb_core::{
     journal::SnapshotSeal,
     message::{ClientResponse, Hello, PeerMessage, Promise, ReadMode, RequestKey},
 };
+use iosdb_store::Reply;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size in bytes of the header before the commands of a client batch.
@@ -328,16 +329,18 @@ impl Ghost {
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
                 self.checks.count(Oracle::Once);
-                let reply = (*revision, xxh3_64(payload));
+                // Once the sessions have no room for long replies, a repeated request gets the brief form.
+                let reply_hash = (!matches!(Reply::decode(payload), Ok(Reply::Brief(_)))).then(|| xxh3_64(payload));
                 let Some(effect) = self.effects.get_mut(&(*session, *sequence)) else {
                     return Err((
                         Oracle::Once,
                         format!("{node} answers request {sequence} of {session}, which never took effect"),
                     ));
                 };
-                let first_reply = *effect.reply.get_or_insert(reply);
                 let index = effect.index;
-                if first_reply != reply {
+                if *effect.revision.get_or_insert(*revision) != *revision
+                    || reply_hash.is_some_and(|hash| *effect.reply_hash.get_or_insert(hash) != hash)
+                {
                     return Err((
                         Oracle::Once,
                         format!(

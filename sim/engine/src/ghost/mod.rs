@@ -52,8 +52,10 @@ type Finding = (Oracle, String);
 struct Effect {
     index: Index,
     position: u32,
-    /// Revision and hash of the reply, once the client was answered.
-    reply: Option<(Revision, u64)>,
+    /// The revision in the replies, once the client was answered.
+    revision: Option<Revision>,
+    /// The hash of the reply, once the client has got it in full.
+    reply_hash: Option<u64>,
 }
 
 /// An executed request. The ordering is the order of execution.

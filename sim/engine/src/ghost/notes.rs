@@ -108,7 +108,7 @@ impl Ghost {
         self.checks.count(Oracle::Once);
         let ExecutedRequest { index, position, session, sequence } = request;
         self.member(node).execute(index, position)?;
-        let effect = Effect { index, position, reply: None };
+        let effect = Effect { index, position, revision: None, reply_hash: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {
             self.stamps.record_activity(session, index);
             effect

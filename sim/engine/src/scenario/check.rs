@@ -127,6 +127,7 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         "segment_bytes: at most 16777216, because simulated disks are in memory".into()
     })?;
     require(cluster.client_retry > Span::ZERO, || "client_retry must be longer than zero".into())?;
+    cluster.client_options().check().map_err(|error| error.to_string())?;
     require(cluster.client_deadline >= cluster.client_retry, || {
         "client_deadline must not be below client_retry".into()
     })?;

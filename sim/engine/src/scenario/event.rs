@@ -330,6 +330,7 @@ impl EventKind {
             | Note::ReadIndexAnswered { .. }
             | Note::DiskFull { .. }
             | Note::Shed
+            | Note::LimitReached(_)
             | Note::Admin { .. }
             | Note::Whole => return None,
         })

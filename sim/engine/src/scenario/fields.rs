@@ -233,6 +233,38 @@ record! { Cluster {
     "segment_records" => options.journal.segment_records;
     "seal" => options.journal.seal;
     "seal_idle" => options.journal.seal_idle;
+    "fetch_entries" => options.limits.fetch_entries;
+    "fetch_bytes" => options.limits.fetch_bytes;
+    "promise_entries" => options.limits.promise_entries;
+    "promise_bytes" => options.limits.promise_bytes;
+    "omitted_bytes" => options.limits.omitted_bytes;
+    "resend_proposals" => options.limits.resend_proposals;
+    "log_gap_entries" => options.limits.log_gap_entries;
+    "withheld_effects" => options.limits.withheld_effects;
+    "disk_backlog_bytes" => options.limits.disk_backlog_bytes;
+    "compact_entries" => options.limits.compact_entries;
+    "lease_rounds" => options.limits.lease_rounds;
+    "queue_bytes" => options.limits.queue_bytes;
+    "urgent_bytes" => options.limits.urgent_bytes;
+    "snapshot_reads" => options.limits.snapshot_reads;
+    "snapshot_keys_per_step" => options.limits.snapshot_keys_per_step;
+    "ready_read_bytes" => options.limits.ready_read_bytes;
+    "slow_client_bytes" => options.limits.slow_client_bytes;
+    "answer_bytes_per_step" => options.limits.answer_bytes_per_step;
+    "watch_response_bytes" => options.limits.watch_response_bytes;
+    "watch_bytes_per_step" => options.limits.watch_bytes_per_step;
+    "sessions" => options.limits.sessions;
+    "cached_reply_bytes" => options.limits.cached_reply_bytes;
+    "batch_reply_bytes" => options.limits.batch_reply_bytes;
+    "reply_bytes" => store_limits.reply_bytes;
+    "range_keys" => store_limits.range_keys;
+    "request_keys" => store_limits.request_keys;
+    "deletion_bytes" => store_limits.deletion_bytes;
+    "expired_keys" => store_limits.expired_keys;
+    "scanned_changes" => store_limits.scanned_changes;
+    "client_in_flight" => client_in_flight;
+    "client_operations" => client_operations;
+    "watch_credit" => watch_credit;
 } }
 
 record! { Links {

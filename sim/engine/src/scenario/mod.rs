@@ -49,7 +49,9 @@ pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, Sync
 use crate::oracle::Oracle;
 use iosdb_core::{
     DEFAULT_HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span, Thrifty,
+    client::ClientOptions,
 };
+use iosdb_store::WorkLimits;
 
 /// The version of the text format, stated in its first line.
 pub const FORMAT_VERSION: u32 = 1;
@@ -135,6 +137,7 @@ pub struct Cluster {
     pub upgrades: bool,
     /// The local settings of every member.
     pub options: Options,
+    pub store_limits: WorkLimits,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
@@ -147,10 +150,30 @@ pub struct Cluster {
     pub client_deadline: Span,
     /// The number of failed attempts after which a client suggests a view change; 0 disables suggestions.
     pub suggest_election_after: u32,
+    /// [`ClientOptions::in_flight_max`] of every client.
+    pub client_in_flight: usize,
+    /// [`ClientOptions::operations_max`] of every client.
+    pub client_operations: usize,
+    /// [`ClientOptions::watch_credit`] of every client.
+    pub watch_credit: u32,
+}
+
+impl Cluster {
+    pub fn client_options(&self) -> ClientOptions {
+        ClientOptions {
+            try_timeout: self.client_retry,
+            suggest_election_after: self.suggest_election_after,
+            in_flight_max: self.client_in_flight,
+            operations_max: self.client_operations,
+            watch_credit: self.watch_credit,
+            ..ClientOptions::default()
+        }
+    }
 }
 
 impl Default for Cluster {
     fn default() -> Self {
+        let client = ClientOptions::default();
         Self {
             nodes: 3,
             quorum: QuorumSpec::Majority,
@@ -182,11 +205,15 @@ impl Default for Cluster {
                 thrifty: Thrifty::Off,
                 ..Options::default()
             },
+            store_limits: WorkLimits::DEFAULT,
             clients: 2,
             known_members: NODES_MAX,
             client_retry: Span::millis(300),
             client_deadline: Span::secs(5),
             suggest_election_after: 0,
+            client_in_flight: client.in_flight_max,
+            client_operations: client.operations_max,
+            watch_credit: client.watch_credit,
         }
     }
 }

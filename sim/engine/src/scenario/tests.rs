@@ -154,7 +154,12 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          upgrades, client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
          max_batch_bytes, batch_interval, explicit_commit, thrifty, delegate, participant, participant_read, \
          queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
-         segment_bytes, segment_records, seal, seal_idle",
+         segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
+         promise_bytes, omitted_bytes, resend_proposals, log_gap_entries, withheld_effects, disk_backlog_bytes, \
+         compact_entries, lease_rounds, queue_bytes, urgent_bytes, snapshot_reads, snapshot_keys_per_step, \
+         ready_read_bytes, slow_client_bytes, answer_bytes_per_step, watch_response_bytes, watch_bytes_per_step, \
+         sessions, cached_reply_bytes, batch_reply_bytes, reply_bytes, range_keys, request_keys, deletion_bytes, \
+         expired_keys, scanned_changes, client_in_flight, client_operations, watch_credit",
     );
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     refused("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");

@@ -120,11 +120,12 @@ impl<'a> Execution<'a> {
 
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        spend(&mut self.visited_keys, 1, self.model.limits.request_keys)
+        spend(&mut self.visited_keys, 1, self.model.limits.request_keys).ok_or_else(|| self.model.reach("request_keys"))
     }
 
     fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
         spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
+            .ok_or_else(|| self.model.reach("reply_bytes"))
     }
 
     pub fn push_pair(&mut self, pair: Pair<'_>, pairs: &mut Vec<u8>) -> Result<(), ExecutionError> {
@@ -170,7 +171,8 @@ impl<'a> Execution<'a> {
             // When the lease ends, the deletion events of all its keys must fit into one watch message.
             let other_keys = self.state.entries.attached_to(lease).filter(|entry| entry.key != key);
             let mut bytes = other_keys.map(|entry| DELETION_BYTES + entry.key.len()).sum();
-            spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)?;
+            spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)
+                .ok_or_else(|| self.model.reach("deletion_bytes"))?;
         }
         self.check_no_rewrite(key)?;
         let revision = self.before.revision.next();
@@ -192,7 +194,8 @@ impl<'a> Execution<'a> {
         for entry in deleted {
             self.check_no_rewrite(&entry.key)?;
             self.visit()?;
-            spend(&mut self.deletion_bytes, DELETION_BYTES + entry.key.len(), self.model.limits.deletion_bytes)?;
+            spend(&mut self.deletion_bytes, DELETION_BYTES + entry.key.len(), self.model.limits.deletion_bytes)
+                .ok_or_else(|| self.model.reach("deletion_bytes"))?;
         }
         let mut pairs = Vec::new();
         for entry in deleted {
@@ -275,9 +278,9 @@ impl<'a> Execution<'a> {
 }
 
 /// Adds `amount` to `spent`, unless the sum would exceed `limit`.
-fn spend(spent: &mut usize, amount: usize, limit: usize) -> Result<(), ExecutionError> {
-    *spent = Some(*spent + amount).filter(|sum| *sum <= limit).ok_or(ExecutionError::TooLarge)?;
-    Ok(())
+fn spend(spent: &mut usize, amount: usize, limit: usize) -> Option<()> {
+    *spent = Some(*spent + amount).filter(|sum| *sum <= limit)?;
+    Some(())
 }
 
 fn with_length(bytes: &[u8]) -> Vec<u8> {

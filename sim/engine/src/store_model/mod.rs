@@ -15,8 +15,9 @@ pub use random_requests::{RandomRequests, is_random_key, random_key};
 
 use execution::Execution;
 use iosdb_core::{Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
-use iosdb_store::{Event, Keys, Metadata, Pair, REPLY_MAX, Store};
+use iosdb_store::{Event, ExecutionError, Keys, Metadata, Pair, Store, WorkLimits};
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
     rc::Rc,
 };
@@ -64,29 +65,11 @@ pub struct State {
     alarms: BTreeSet<Alarm>,
 }
 
-/// How much work the store allows for one request or batch.
-#[derive(Clone, Copy, Debug)]
-pub struct WorkLimits {
-    pub reply_bytes: usize,
-    pub range_keys: usize,
-    pub request_keys: usize,
-    pub deletion_bytes: usize,
-    pub expired_keys: usize,
-}
-
-impl WorkLimits {
-    pub const DEFAULT: Self = Self {
-        reply_bytes: REPLY_MAX,
-        range_keys: 10_000,
-        request_keys: 100_000,
-        deletion_bytes: 16 << 20,
-        expired_keys: 10_000,
-    };
-}
-
 #[derive(Clone, Debug)]
 pub struct StoreModel {
     limits: WorkLimits,
+    /// The names of the limits that requests have reached, for coverage. Reads add to it too.
+    pub reached_limits: RefCell<BTreeSet<&'static str>>,
     quota_bytes: u64,
     state: State,
     /// A copy of all entries for each revision that changed a key.
@@ -179,6 +162,7 @@ impl StoreModel {
     pub fn new(limits: WorkLimits, quota_bytes: u64) -> Self {
         Self {
             limits,
+            reached_limits: RefCell::default(),
             quota_bytes,
             state: State { revision: Revision(1), ..State::default() },
             copies: BTreeMap::from([(Revision(0), Entries::default())]),
@@ -187,6 +171,12 @@ impl StoreModel {
             history_bytes: 0,
             history_bytes_max: u64::MAX,
         }
+    }
+
+    /// Records that a limit is reached, and returns the error for a request that cannot stop there.
+    fn reach(&self, limit: &'static str) -> ExecutionError {
+        self.reached_limits.borrow_mut().insert(limit);
+        ExecutionError::TooLarge
     }
 
     pub fn state(&self) -> &State {
@@ -220,6 +210,7 @@ impl StoreModel {
         let mut work = 0;
         for (_, lease) in expired {
             if work >= self.limits.expired_keys {
+                self.reach("expired_keys");
                 break;
             }
             let mut execution = Execution::new(self, &self.state);

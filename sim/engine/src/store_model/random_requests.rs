@@ -42,6 +42,8 @@ pub struct RandomRequests<'a> {
     /// may belong to another client.
     pub granted_lease: LeaseId,
     pub raises_alarms: bool,
+    /// Whether all leases get the same time to live and are refreshed together, so that they expire in one batch.
+    pub aligns_leases: bool,
 }
 
 impl RandomRequests<'_> {
@@ -60,11 +62,12 @@ impl RandomRequests<'_> {
 
     /// An operation that must be the only one of its request.
     fn exclusive_operation(&mut self) -> Vec<u8> {
-        let leases = encode_list(&[self.lease(), self.lease()]);
+        let leases = if self.aligns_leases { encode_list(&LEASES) } else { encode_list(&[self.lease(), self.lease()]) };
         let operation = match self.random.below(if self.raises_alarms { 19 } else { 16 }) {
             0..6 => {
                 let lease = if self.one_in(3) { LeaseId::NONE } else { *self.random.pick(&LEASES) };
-                Operation::Grant { lease, ttl: Span::millis(self.random.below(TTL_MAX_MS)) }
+                let ttl_ms = if self.aligns_leases { TTL_MAX_MS / 3 } else { self.random.below(TTL_MAX_MS) };
+                Operation::Grant { lease, ttl: Span::millis(ttl_ms) }
             }
             6..8 => Operation::Refresh { leases: List::new(&leases) },
             8 => Operation::Revoke { lease: self.lease() },

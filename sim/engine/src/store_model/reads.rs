@@ -65,6 +65,9 @@ impl Execution<'_> {
             if entry.is_some() && count == limit {
                 return Ok(found_outcome(1, count, &pairs, Some(key)));
             }
+            if position == limits.range_keys && part != Part::Count {
+                self.model.reach("range_keys");
+            }
             let has_room = position < keys_max
                 && self.visit().is_ok()
                 && entry.as_ref().is_none_or(|entry| self.push_part(entry, part, &mut pairs).is_ok());

@@ -34,7 +34,8 @@ impl Comparison {
     fn run_random(&mut self) {
         let (random, state) = (Random::new(self.choose, 0, self.batches), self.model.state());
         let granted_lease = state.leases.keys().next().copied().unwrap_or(LeaseId::NONE);
-        let request = RandomRequests { random, state, granted_lease, raises_alarms: true }.request();
+        let request =
+            RandomRequests { random, state, granted_lease, raises_alarms: true, aligns_leases: false }.request();
         self.run(&request);
     }
 
@@ -104,7 +105,7 @@ fn store_agrees_with_the_model_across_snapshots() {
 
 #[test]
 fn store_agrees_with_the_model_when_replies_are_full() {
-    let value = vec![b'v'; REPLY_MAX / 2];
+    let value = vec![b'v'; iosdb_store::REPLY_MAX / 2];
     let mut comparison = Comparison::new(0, 1 << 30, 1 << 30);
     for _ in 0..20 {
         (0..3).for_each(|number| comparison.run(&encode_list(&[Operation::put(random_key(number), &value)])));

@@ -32,7 +32,7 @@ use std::collections::BTreeSet;
 /// A message or disk operation is timely if it takes at most the election timeout divided by this number. The usual
 /// delays of generated scenarios are shorter.
 const TIMELY_DIVISOR: u64 = 8;
-/// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` in `core/`.
+/// By default, a leader resends at most this many proposals in a retry interval of two heartbeats.
 const RESEND_MAX: u64 = 16;
 /// The number of election timeouts that a forwarded command may wait behind bulk data. It may wait once to get an index
 /// and once to be executed, so this is twice `BULK_GRACE_TIMEOUTS` in `core/`.

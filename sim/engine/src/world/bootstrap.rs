@@ -58,9 +58,9 @@ impl World {
 
     /// The state of a new cluster.
     pub(super) fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
-        let mut service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
+        let mut service = self.empty_service();
         service.configure(configuration);
-        Machine::new(service, configuration.session_ttl())
+        Machine::new(service, configuration.session_ttl()).with_limits(self.scenario.cluster.options.limits)
     }
 
     fn format_actions(

@@ -64,6 +64,13 @@ impl Calm {
     pub(super) fn is_running(&self) -> bool {
         !matches!(self.stage, Stage::NotBegun | Stage::Over)
     }
+
+    /// Leaves the failover in progress out of the measurements.
+    pub(super) fn stop_measuring(&mut self) {
+        if let Stage::Failover { awaited, .. } = &mut self.stage {
+            *awaited = None;
+        }
+    }
 }
 
 impl World {

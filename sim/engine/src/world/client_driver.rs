@@ -13,6 +13,7 @@ use super::{
     },
     driver::request_key,
     event_queue::Class,
+    limits::returns_credit,
     network::MessageKey,
     process::DEFERRED_MAX,
     resources::request_bytes,
@@ -32,8 +33,7 @@ use iosdb_checker::history;
 use iosdb_core::{
     ConnectionId, Input, NodeId, NodeSet, Span,
     client::{
-        Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
-        WhyNotDone,
+        Client, ClientInput, ClientNote, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
     },
     message::{Body, ClientRequest, ReadMode, Refusal},
 };
@@ -85,8 +85,7 @@ impl World {
     /// Creates a client, and returns it with the members that it initially knows. Each client's list starts at a
     /// different member.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
-        let Cluster { client_retry: try_timeout, suggest_election_after, .. } = self.scenario.cluster;
-        let options = ClientOptions { try_timeout, suggest_election_after, ..ClientOptions::default() };
+        let options = self.scenario.cluster.client_options();
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
         let ring = (0..nodes).map(|position| NodeId((position + client_id) % nodes));
@@ -441,6 +440,7 @@ impl World {
                 self.records[*position].key = Some((*session, *sequence));
             }
         }
+        self.mark_request_limits(&request);
         let Some(request) = self.round_trip(request) else { return };
         let key = request_key(&request);
         let text = if self.listener.is_some() { request.to_string() } else { String::new() };
@@ -485,6 +485,8 @@ impl World {
         // A stream never duplicates messages, so there is at most one arrival.
         if let Some(time) = arrivals.iter().next() {
             self.queue.put(time, Class::Ready, item);
+        } else if matches!(&item, Scheduled::Request { request, .. } if returns_credit(request)) {
+            self.break_after_loss(connection);
         }
     }
 
@@ -568,6 +570,9 @@ impl World {
             Outcome::NotDone { .. } => Counter::NotDone,
             Outcome::Unknown { .. } => Counter::OutcomeUnknown,
         });
+        if let Outcome::NotDone { why: WhyNotDone::QueueFull { .. } } = outcome {
+            self.outcome.marks.record_limit("client_operations");
+        }
         let is_done = matches!(outcome, Outcome::Done { .. });
         if let ExecutionMode::Read(mode) = record.execution_mode
             && is_done

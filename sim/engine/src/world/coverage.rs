@@ -32,9 +32,15 @@ impl World {
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
             Note::Ignored(reason) => self.outcome.marks.record_variant(reason),
-            Note::Entered { .. } if self.has_joined(id) => {
+            Note::LimitReached(limit) => self.on_limit_reached(*limit),
+            Note::Entered { .. } => {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
-                sometimes!(self.outcome, NewDiskVotes, node.is_some_and(|node| node.status().role != Role::Learner));
+                let votes = node.is_some_and(|node| node.status().role != Role::Learner);
+                sometimes!(self.outcome, NewDiskVotes, votes && self.has_joined(id));
+                let mut statuses = self.processes.iter().filter_map(|process| Some(process.node.as_ref()?.status()));
+                let is_repairing =
+                    |status: Status| status.log_incomplete || status.unknown > 0 || has_lost_state(&status);
+                sometimes!(self.outcome, ChangeDuringRepair, statuses.any(is_repairing));
             }
             _ => {}
         }
@@ -79,8 +85,10 @@ impl World {
         let configuration = node.configuration();
         let is_stuck = status.last > status.commit_index && !configuration.quorums().has_phase2_quorum(acceptors);
         sometimes!(self.outcome, TransferWithoutQuorum, is_stuck);
+        let epoch = node.epoch();
         let successor = to.and_then(|to| self.processes[usize::from(to.0)].node.as_ref());
         sometimes!(self.outcome, TransferToStateless, successor.is_some_and(|node| has_lost_state(&node.status())));
+        sometimes!(self.outcome, TransferDuringChange, self.ghost().last_epoch() > epoch);
     }
 
     /// Called when a leader asks its successor to take over.

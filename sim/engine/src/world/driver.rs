@@ -11,6 +11,7 @@ use super::{
     disk::UnsyncedWrite,
     etcd::is_gateway,
     event_queue::Class,
+    limits::is_fragment,
     network::{Arrivals, MessageKey},
     plan::ProtocolEvent,
     process::DEFERRED_MAX,
@@ -426,6 +427,7 @@ impl World {
         let now = self.now();
         self.check(|ghost| ghost.on_reply(now, id, connection, &response));
         self.mark_answer(&response);
+        self.mark_event_limits(id, &response);
         self.check_answer(id, connection, &response);
         if connection == OPERATOR {
             self.on_operator_response(id, &response);
@@ -460,6 +462,8 @@ impl World {
                     None => Scheduled::Response { connection, message_id, response },
                 };
                 self.queue.put(time, Class::Ready, item);
+            } else if is_fragment(&response) {
+                self.break_after_loss(connection);
             }
         }
         self.trigger(&send_event, false)

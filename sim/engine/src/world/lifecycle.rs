@@ -16,7 +16,6 @@ use crate::{
     subject::AnyService,
 };
 use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, journal::Recovered};
-use iosdb_store::{Limits, Store};
 use std::mem;
 
 impl World {
@@ -219,9 +218,7 @@ impl World {
     /// operator installs that version. Also returns the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
-        let limits = Limits { quota_bytes: self.scenario.cluster.quota_bytes, ..Limits::default() };
-        let store = || AnyService::Store(Store::new(limits));
-        let service = self.subject.as_ref().map_or_else(store, |subject| subject.service.clone());
+        let service = self.empty_service();
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);

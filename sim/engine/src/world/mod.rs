@@ -69,6 +69,7 @@ mod frames;
 mod history_check;
 pub mod scheduled;
 mod lifecycle;
+mod limits;
 mod liveness;
 mod lying_disk;
 mod message_budget;
@@ -97,7 +98,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
-    store_model::{StoreModel, WorkLimits},
+    store_model::StoreModel,
     subject::{AnyService, ServiceUnderTest},
 };
 use availability::Availability;
@@ -321,7 +322,8 @@ impl World {
         self.records.clear();
         self.change_log = ChangeLog::default();
         self.claim_log = ClaimLog::default();
-        self.model_check = ModelCheck::new(StoreModel::new(WorkLimits::DEFAULT, scenario.cluster.quota_bytes));
+        self.model_check =
+            ModelCheck::new(StoreModel::new(scenario.cluster.store_limits, scenario.cluster.quota_bytes));
         self.etcd = etcd::Etcd::default();
         self.backup = BackupCopy::default();
         (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();

@@ -110,6 +110,9 @@ impl World {
         {
             self.report_violation(Oracle::Model, format!("{id} {}", with_readable_bytes(&text)));
         }
+        while let Some(limit) = self.model_check.model.reached_limits.get_mut().pop_first() {
+            self.outcome.marks.record_limit(limit);
+        }
     }
 
     fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {

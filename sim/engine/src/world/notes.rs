@@ -57,6 +57,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::SnapshotBegun { .. }
         | Note::Suggested { .. }
         | Note::Slow { .. }
+        | Note::LimitReached(_)
         | Note::Admin { .. }
         | Note::StateDiffers { .. } => {
             return None;

@@ -126,14 +126,10 @@ impl World {
         if let Ok(Some(action)) = seal(&mut disk, None) {
             disk.apply_now(action);
             let config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
-            let opened = Node::open(config, self.blank_service(), 0, Time::ZERO, &mut disk);
+            let opened = Node::open(config, self.empty_service(), 0, Time::ZERO, &mut disk);
             audit::require(opened.is_err(), "a member starts from a sealed disk")?;
         }
         Ok(disk)
-    }
-
-    fn blank_service(&self) -> AnyService {
-        self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone())
     }
 
     /// Reads disks for a recovery, and returns the recovery and the owners of its disks. Disks that were wiped, or that
@@ -143,7 +139,7 @@ impl World {
         let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);
         for (id, mut disk) in disks {
             if let Ok(survivor) =
-                SurvivingDisk::read(&config.configuration, &config.options, self.blank_service(), &mut disk)
+                SurvivingDisk::read(&config.configuration, &config.options, self.empty_service(), &mut disk)
                 && survivor.identity.bootstrapped.is_some()
             {
                 let inconsistent =

@@ -13,7 +13,7 @@ use iosdb_core::{
     message::ReadMode,
     service::Access,
 };
-use iosdb_store::{Keys, Operation, OperationReply, Range, Reply, encode_list};
+use iosdb_store::{Keys, Operation, OperationReply, Range, Reply, WorkLimits, encode_list};
 
 /// The key prefix of the accounts. Their values are numbers.
 const ACCOUNT_PREFIX: &[u8] = b"account/";
@@ -76,7 +76,9 @@ impl World {
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
             let (state, granted_lease) = (self.model_check.model.state(), lease.unwrap_or(LeaseId::NONE));
             let raises_alarms = self.scenario.workload.alarms;
-            (RandomRequests { random, state, granted_lease, raises_alarms }.request(), mode)
+            // Only leases that expire together can reach a lowered `expired_keys`.
+            let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
+            (RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases }.request(), mode)
         } else {
             (self.bank_request(client_id), Some(ReadMode::Leader))
         };

@@ -1,0 +1,106 @@
+//! Bounds on the size of a message, the work of a step and the memory of a node.
+//!
+//! The defaults suit every deployment, so `ios.toml` has no setting for them. They are values instead of constants
+//! because a small cluster with little data never reaches the defaults. The simulator lowers them, and then runs the
+//! code that continues, defers or refuses at each limit.
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! limits {
+    ($($(#[doc = $doc:literal])+ $variant:ident $field:ident = $default:expr;)*) => {
+        /// The limits of a node. Each is at least 1, and at most its default.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        pub struct Limits {
+            $($(#[doc = $doc])+ pub $field: usize,)*
+        }
+
+        /// Names a field of [`Limits`], in [`Note::LimitReached`](crate::Note::LimitReached).
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        pub enum Limit {
+            $($variant,)*
+        }
+
+        impl Limits {
+            pub const DEFAULT: Limits = Limits { $($field: $default,)* };
+
+            pub fn get(&self, limit: Limit) -> usize {
+                match limit { $(Limit::$variant => self.$field,)* }
+            }
+        }
+
+        impl Limit {
+            pub const ALL: &[Limit] = &[$(Limit::$variant,)*];
+
+            /// The name of the field.
+            pub fn name(self) -> &'static str {
+                match self { $(Limit::$variant => stringify!($field),)* }
+            }
+        }
+    };
+}
+
+limits! {
+    /// Entries in one answer to `Fetch`.
+    FetchEntries fetch_entries = 256;
+    /// Payload bytes in one answer to `Fetch`; the last entry may exceed the limit. It is small so that answers do not
+    /// delay new commits on the same link. Catching up costs one round trip for each answer.
+    FetchBytes fetch_bytes = 32 << 10;
+    /// Entries in one chunk of a promise, and in one request for omitted batches.
+    PromiseEntries promise_entries = 128;
+    /// Payload bytes in one chunk of a promise. For further batches, and for all large ones, only the digest is sent,
+    /// because a promise is retransmitted on a timer.
+    PromiseBytes promise_bytes = 4 << 10;
+    /// Payload bytes in one answer with omitted batches; the last batch may exceed the limit.
+    OmittedBytes omitted_bytes = 256 << 10;
+    /// Proposals that are retransmitted at once, the oldest first.
+    ResendProposals resend_proposals = 16;
+    /// How many indexes beyond its last entry a replica may store a batch. A replica that is further behind fetches
+    /// first.
+    LogGapEntries log_gap_entries = 1 << 16;
+    /// Effects that wait for the disk. At this limit the replica accepts nothing more until the disk catches up, and
+    /// peers retry their requests.
+    WithheldEffects withheld_effects = 1 << 16;
+    /// Unsynced bytes beyond which the replica appends no records that it can fetch again later.
+    DiskBacklogBytes disk_backlog_bytes = 64 << 20;
+    /// Log entries that are removed in one step.
+    CompactEntries compact_entries = 4096;
+    /// Unacknowledged heartbeat rounds that a leader tracks. Further rounds do not renew its lease.
+    LeaseRounds lease_rounds = 64;
+    /// Bytes of the commands that wait to be proposed. The limit on their number alone would not bound memory.
+    QueueBytes queue_bytes = 64 << 20;
+    /// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
+    UrgentBytes urgent_bytes = 16 << 10;
+    /// Reads of snapshot blocks in progress: one for every peer of the largest cluster.
+    SnapshotReads snapshot_reads = 16;
+    /// Keys that a snapshot visits in one step. Keys created after the snapshot started are skipped, which also takes
+    /// time.
+    SnapshotKeysPerStep snapshot_keys_per_step = 1024;
+    /// Bytes of the reads that are ready to be answered. The reads of slow clients have their own limit of the same
+    /// size. Further reads are refused.
+    ReadyReadBytes ready_read_bytes = 64 << 20;
+    /// Bytes of the reads that are deferred for one slow client; the last read may exceed the limit.
+    SlowClientBytes slow_client_bytes = 1 << 20;
+    /// Bytes of read results in one step; the last result may exceed the limit. A short query may have a long result,
+    /// and the driver must be able to notice a slow client before too many results have piled up.
+    AnswerBytesPerStep answer_bytes_per_step = 1 << 20;
+    /// Bytes of events in one response; the events of the last revision may exceed the limit.
+    WatchResponseBytes watch_response_bytes = 256 << 10;
+    /// Bytes of events in one step.
+    WatchBytesPerStep watch_bytes_per_step = 1 << 20;
+    /// Open sessions. Each takes about 4 KiB if its reply window is full of short replies. All members must have the
+    /// same value.
+    Sessions sessions = 1 << 16;
+    /// Bytes of the long replies that all sessions keep. All members must have the same value.
+    CachedReplyBytes cached_reply_bytes = 64 << 20;
+    /// Once the replies of one batch have this many bytes, its remaining requests are refused without execution.
+    /// Otherwise a batch of reads of large values could need a thousand times its own size in memory. All members must
+    /// have the same value.
+    BatchReplyBytes batch_reply_bytes = 16 << 20;
+}
+
+impl Limits {
+    /// Whether every limit is within its bounds. Frames and recovery rely on the defaults as upper bounds.
+    pub(crate) fn are_valid(&self) -> bool {
+        Limit::ALL.iter().all(|limit| (1..=Self::DEFAULT.get(*limit)).contains(&self.get(*limit)))
+    }
+}

@@ -1,0 +1,37 @@
+//! Bounds on the work of one request, batch or read of events.
+
+/// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
+pub const REPLY_MAX: usize = 2 << 20;
+
+/// Limits that are part of the replicated behaviour: if one member had other values, replicas would diverge. Every
+/// server uses the defaults. The simulator lowers them, because its data never reaches the defaults.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WorkLimits {
+    /// Bytes of entries in one reply. A watch that includes previous entries gets a larger revision in fragments.
+    pub reply_bytes: usize,
+    /// Keys that one range visits, unless it only counts or must be sorted. This keeps other requests from waiting
+    /// behind a long read. A reply that hits the limit includes the key at which to continue.
+    pub range_keys: usize,
+    /// Keys that one request visits, with all its ranges, conditions and deletions.
+    pub request_keys: usize,
+    /// Bytes of watch events that the deletions of one revision may cause. So a watch that does not ask for previous
+    /// entries gets each revision in one message: the events of writes are bounded by the length of their request.
+    pub deletion_bytes: usize,
+    /// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one
+    /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
+    /// bounds the latency of a batch.
+    pub expired_keys: usize,
+    /// Changes that one read of a watch's events scans; the last revision may exceed the limit.
+    pub scanned_changes: usize,
+}
+
+impl WorkLimits {
+    pub const DEFAULT: WorkLimits = WorkLimits {
+        reply_bytes: REPLY_MAX,
+        range_keys: 10_000,
+        request_keys: 100_000,
+        deletion_bytes: 16 << 20,
+        expired_keys: 10_000,
+        scanned_changes: 10_000,
+    };
+}

@@ -1,0 +1,80 @@
+//! The limits of the core, the client and the store that simulated data reaches only after the generator has lowered
+//! them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
+
+use std::ops::RangeInclusive;
+
+/// What a lowered limit costs. The cost decides which runs can afford the limit and still finish in time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cost {
+    /// More steps or shorter messages, but no time.
+    Nothing,
+    /// More round trips between members.
+    RoundTrips,
+    /// Proposals wait for a retransmission.
+    Retransmissions,
+    /// Requests are refused or wait, and clients retry.
+    Refusals,
+    /// A new client waits until an abandoned session expires.
+    SessionExpiry,
+    /// More round trips between a watching client and its member.
+    WatchRoundTrips,
+    /// Replies of the store are shortened or refused. Only the clients with random requests expect that.
+    ShortReplies,
+}
+
+pub struct LoweredLimit {
+    pub key: &'static str,
+    /// The values that the generator draws.
+    pub values: RangeInclusive<u64>,
+    pub cost: Cost,
+}
+
+const fn limit(key: &'static str, values: RangeInclusive<u64>, cost: Cost) -> LoweredLimit {
+    LoweredLimit { key, values, cost }
+}
+
+pub const LOWERED: &[LoweredLimit] = &[
+    limit("fetch_entries", 1..=16, Cost::RoundTrips),
+    limit("fetch_bytes", 1..=1024, Cost::RoundTrips),
+    limit("promise_entries", 1..=8, Cost::RoundTrips),
+    limit("promise_bytes", 1..=256, Cost::RoundTrips),
+    limit("omitted_bytes", 1..=256, Cost::RoundTrips),
+    // Added to the widest window: a candidate must be able to recover all uncommitted entries.
+    limit("log_gap_entries", 1..=8, Cost::RoundTrips),
+    limit("snapshot_reads", 1..=1, Cost::RoundTrips),
+    limit("resend_proposals", 1..=4, Cost::Retransmissions),
+    limit("withheld_effects", 1..=4, Cost::Retransmissions),
+    limit("disk_backlog_bytes", 1..=1024, Cost::Retransmissions),
+    limit("compact_entries", 1..=8, Cost::Nothing),
+    limit("lease_rounds", 1..=4, Cost::Nothing),
+    limit("urgent_bytes", 1..=32, Cost::Nothing),
+    limit("snapshot_keys_per_step", 1..=8, Cost::Nothing),
+    limit("answer_bytes_per_step", 1..=256, Cost::Nothing),
+    limit("watch_response_bytes", 1..=512, Cost::Nothing),
+    limit("watch_bytes_per_step", 1..=1024, Cost::Nothing),
+    limit("scanned_changes", 1..=8, Cost::Nothing),
+    limit("queue_bytes", 1..=512, Cost::Refusals),
+    limit("ready_read_bytes", 1..=256, Cost::Refusals),
+    limit("slow_client_bytes", 1..=64, Cost::Refusals),
+    limit("batch_reply_bytes", 1..=32, Cost::Refusals),
+    limit("cached_reply_bytes", 1..=256, Cost::Refusals),
+    limit("client_in_flight", 1..=4, Cost::Refusals),
+    limit("client_operations", 2..=8, Cost::Refusals),
+    // Added to the number of clients, minus one. So there is no room for a restarted client's second session.
+    limit("sessions", 1..=1, Cost::SessionExpiry),
+    limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
+    // The lowest values of these limits leave room for an operation on one key.
+    limit("reply_bytes", 64..=160, Cost::ShortReplies),
+    limit("range_keys", 1..=3, Cost::ShortReplies),
+    limit("request_keys", 2..=3, Cost::ShortReplies),
+    limit("deletion_bytes", 64..=200, Cost::ShortReplies),
+    limit("expired_keys", 1..=1, Cost::ShortReplies),
+];
+
+/// The position of a limit in [`LOWERED`].
+pub fn position(key: &str) -> usize {
+    LOWERED.iter().position(|limit| limit.key == key).expect("every limit has a row")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! Procedures that overlap: a transfer of leadership, a change of the settings or the members, and a repair start
+//! within a few round trips of each other. Then a cut or a crash interrupts them.
+//!
+//! Each procedure takes only a few round trips, so procedures at independent times hardly ever meet.
+
+use super::{changes, draw::Draw};
+use crate::scenario::{
+    Action, Condition, Endpoint, FaultDuration, Flap, Line, Scenario, Target,
+    faults::{Change, Clog, Crash, Cut, Damage, Isolate, Members, Power, Rot, RotPart, Transfer},
+};
+use iosdb_core::{NodeId, NodeSet, Span, Time};
+
+/// Adds up to three groups of overlapping procedures.
+pub(super) fn combinations(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let round_trip = 2 * (scenario.network.delay.1.0 + scenario.disk.latency.1.0);
+    for _ in 0..draw.range(1, 3) {
+        // The first leader is usually elected within two election timeouts.
+        let mut at = draw.uniform_nanos((2 * timeout).min(run / 2), run * 9 / 10);
+        let mut procedures = vec![transfer, change_settings, change_members, repair];
+        for _ in 0..draw.range(2, 3) {
+            let procedure = procedures.remove(draw.range(0, procedures.len() as u64 - 1) as usize);
+            procedure(draw, scenario, at);
+            at += draw.log_uniform_nanos(round_trip / 16, round_trip * 2);
+        }
+        if !draw.one_in(4) {
+            let fault = interruption(draw, scenario);
+            add(scenario, at, fault);
+        }
+    }
+    changes::size_timeouts_for_all_epochs(scenario);
+}
+
+/// Adds an action, unless the run ends before time `at`.
+pub(super) fn add(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
+    if at < scenario.run.0 {
+        scenario.plan.push(Line { condition: Condition::At(Time(at)), action: action.into() });
+    }
+}
+
+fn any_member(draw: &mut Draw, scenario: &Scenario) -> NodeId {
+    *draw.pick(&scenario.cluster.members())
+}
+
+fn transfer(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
+    let to = draw.coin().then(|| any_member(draw, scenario));
+    add(scenario, at, Transfer { node: Target::Leader, to });
+}
+
+fn change_settings(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
+    let settings = changes::settings(draw, scenario);
+    add(scenario, at, Change { node: Target::Leader, settings });
+}
+
+/// Removes a member, or brings back the members that an earlier group has removed.
+fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
+    let all: NodeSet = scenario.cluster.members().into_iter().collect();
+    let has_removal = scenario.plan.iter().any(|line| matches!(line.action, Action::Members(_)));
+    let nodes = if has_removal && draw.coin() { all } else { all.without(any_member(draw, scenario)) };
+    let flap = Some(Flap { times: draw.range(2, 8) as u32, gap: Span(draw.log_uniform_nanos(500_000, 20_000_000)) });
+    add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } });
+}
+
+/// A member restarts with damage, and repairs it from its peers. Half of the time, its requests are held back at
+/// first, which prolongs the repair.
+fn repair(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
+    let damaged = any_member(draw, scenario);
+    let node = Target::Node(damaged);
+    if draw.coin() {
+        let timeout = scenario.cluster.options.election_timeout.0;
+        let peers = scenario.cluster.members().into_iter().filter(|peer| *peer != damaged);
+        let links = peers.map(|peer| (Endpoint::Node(damaged), Endpoint::Node(peer))).collect();
+        let fault_duration = Some(Span(draw.log_uniform_nanos(timeout / 16, timeout))).into();
+        add(scenario, at, Clog { links, fault_duration });
+    }
+    let part = *draw.pick(&[RotPart::Body, RotPart::Segment, RotPart::Snapshot]);
+    add(scenario, at, Rot { node, part, index: None, damage: Damage::Whole });
+    add(scenario, at + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Span::micros(50)) });
+}
+
+fn interruption(draw: &mut Draw, scenario: &Scenario) -> Action {
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let duration = Some(Span(draw.log_uniform_nanos(timeout / 16, timeout * 4)));
+    let node = if draw.coin() { Target::Leader } else { Target::Node(any_member(draw, scenario)) };
+    let (from, to) = (any_member(draw, scenario), any_member(draw, scenario));
+    match draw.range(0, 3) {
+        0 if from != to => {
+            Cut { links: vec![(Endpoint::Node(from), Endpoint::Node(to))], fault_duration: duration.into() }.into()
+        }
+        0 | 1 => Isolate { node, fault_duration: duration.into() }.into(),
+        _ => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{coverage::Mark, generator::tests::check_situations};
+
+    #[test]
+    fn procedures_overlap() {
+        check_situations(combinations, &[(Mark::TransferDuringChange, 4), (Mark::ChangeDuringRepair, 2)]);
+    }
+}

@@ -1,0 +1,175 @@
+//! A third of the seeds without overload lower some [limits](crate::coverage::lowered), so that a short run reaches
+//! them. Some of these runs also go without the mechanisms that would hide a mistake at a limit.
+
+use super::{combinations::add, draw::Draw, rare};
+use crate::{
+    coverage::lowered::{Cost, LOWERED},
+    scenario::{
+        Action, ClientId, Cluster, Delivery, Endpoint, Operation, Order, Override, Percent, Scenario, Target, Verb,
+        faults::{CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
+        fields::Record,
+    },
+};
+use iosdb_core::{Configuration, Limits, Options, Span};
+use iosdb_store::WorkLimits;
+
+/// The longest delay of a link on which one round trip for each entry or event still fits into the liveness phase.
+const FAST_DELAY_MAX: Span = Span::millis(3);
+/// The widest window that can be retransmitted one proposal at a time within the liveness phase.
+const NARROW_WINDOW_MAX: u64 = 8;
+/// The most concurrent operations that can be served one at a time without starving a client.
+const FEW_OPERATIONS_MAX: u32 = 32;
+
+/// Lowers each limit that the scenario can afford with probability one half. The rest of the scenario must be final.
+pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
+    let configurations = scenario.configurations().expect("every planned change is valid");
+    if configurations.len() == 1 && scenario.cluster.spares == 0 && draw.coin() {
+        remove_retries(draw, scenario);
+    }
+    if draw.one_in(3) {
+        remove_snapshots(&mut scenario.cluster.options);
+    }
+    // The checks of etcd calls expect no refusals at limits, and each gateway opens sessions of its own.
+    let may_refuse = scenario.workload.etcd.clients == 0;
+    let has_short_replies = may_refuse && draw.coin();
+    if has_short_replies {
+        use_random_clients(scenario);
+    }
+    let window = configurations.iter().map(Configuration::window).max().expect("epoch 0 has a configuration");
+    let session_ttl = configurations.iter().map(Configuration::session_ttl).fold(Span::ZERO, Span::max);
+    for limit in LOWERED {
+        let Scenario { cluster, workload, .. } = &*scenario;
+        let operations = (u32::from(cluster.clients) * u32::from(workload.in_flight)).min(workload.ops);
+        let is_affordable = match limit.cost {
+            Cost::Nothing => true,
+            Cost::RoundTrips => has_fast_links(scenario),
+            Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
+            Cost::Refusals => may_refuse && operations <= FEW_OPERATIONS_MAX,
+            Cost::SessionExpiry => may_refuse && cluster.session_ttl.max(session_ttl) <= Span::secs(2),
+            Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
+            Cost::ShortReplies => has_short_replies,
+        };
+        let base = match limit.key {
+            "log_gap_entries" => window,
+            "sessions" => u64::from(cluster.clients) - 1,
+            _ => 0,
+        };
+        if is_affordable && draw.coin() {
+            let value = base + draw.log_uniform(*limit.values.start(), *limit.values.end());
+            scenario.cluster.set(limit.key, &value.to_string()).expect("a known key").expect("a valid value");
+        }
+    }
+    lower_dependent_limits(&mut scenario.cluster);
+    add_faults_that_reach_limits(draw, scenario);
+}
+
+/// Some limits are reached only if another limit is low too.
+fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, .. }: &mut Cluster) {
+    if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
+        // Otherwise promises omit hardly any batch, and a candidate has fetched all others before it needs them.
+        limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
+        limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
+    }
+    if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {
+        // A revision is fragmented only if its events exceed both limits.
+        limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
+    }
+}
+
+/// Some limits are reached only after a particular fault, however low they are.
+fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
+    let (limits, default, run) = (scenario.cluster.options.limits, Limits::DEFAULT, scenario.run.0);
+    if has_fast_links(scenario) && scenario.cluster.initial_members().len() >= 3 && !draw.one_in(4) {
+        lagging_minority(draw, scenario);
+    }
+    if limits.sessions < default.sessions {
+        add(scenario, draw.uniform_nanos(run / 8, run / 2), CrashClient { client: ClientId(0) });
+    }
+    let may_lose_messages = !rare::has_long_timeouts(scenario);
+    if limits.cached_reply_bytes < default.cached_reply_bytes && may_lose_messages {
+        lose_responses(draw, scenario);
+    }
+    if limits.snapshot_reads < default.snapshot_reads && may_lose_messages {
+        concurrent_backups(draw, scenario);
+    }
+    if limits.slow_client_bytes < default.slow_client_bytes {
+        // The client stops reading responses while its reads are on their way.
+        let at = draw.uniform_nanos(run / 4, run * 3 / 4);
+        let operation = Operation::by_leader(vec![Verb::Get(b"k0".to_vec())]);
+        (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone() }));
+        add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Span::millis(50)).into() });
+    }
+}
+
+/// A minority is cut off, and falls behind. Then it either hears of new entries before it can ask for the old ones, or
+/// it returns while the leader is paused, so that one of its members may become a candidate.
+fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let members = scenario.cluster.initial_members();
+    let (minority, majority) = members.split_at((members.len() - 1) / 2);
+    let groups = [minority, majority].map(|group| group.iter().copied().map(Endpoint::Node).collect()).to_vec();
+    let partition = |oneway, duration| Partition {
+        sides: Sides { groups: groups.clone(), oneway },
+        fault_duration: Some(Span(duration)).into(),
+    };
+    let (at, lag) = (draw.uniform_nanos(run / 20, run / 3), draw.uniform_nanos(run / 8, run / 3));
+    if draw.coin() {
+        add(scenario, at, partition(false, lag));
+        add(scenario, at, partition(true, lag + draw.log_uniform_nanos(timeout / 16, timeout)));
+    } else {
+        add(scenario, at, partition(false, lag + timeout));
+        add(scenario, at + lag, Pause { node: Target::Leader, fault_duration: Some(Span(timeout * 4)).into() });
+    }
+}
+
+/// Two backups read the leader's snapshot at the same time. Each inspection starts a backup, and the first backup only
+/// causes the snapshot. The leader is isolated meanwhile, so that no new entry makes the snapshot too old.
+fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let at = draw.uniform_nanos(run / 2, run * 3 / 4);
+    add(scenario, at, Isolate { node: Target::Leader, fault_duration: Some(Span(timeout / 2)).into() });
+    for delay in [timeout / 16, timeout * 3 / 8, timeout * 3 / 8 + 1_000] {
+        add(scenario, at + delay, Inspect { node: Target::Leader });
+    }
+}
+
+/// For a while, requests arrive but responses do not. Clients then retry writes that have taken effect.
+fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
+    let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
+    let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
+    let (sides, run) = (Sides { groups: vec![members, clients], oneway: true }, scenario.run.0);
+    let fault_duration = Some(Span(run / 16)).into();
+    add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
+}
+
+/// Clients neither retry nor ask for the progress of their watches. So a read or a watch that a member forgets at a
+/// limit stays forgotten.
+fn remove_retries(draw: &mut Draw, scenario: &mut Scenario) {
+    rare::long_timeouts(draw, scenario);
+    scenario.workload.watches = scenario.workload.watches.max(2);
+}
+
+/// A member that is behind can then catch up only by fetching entries.
+fn remove_snapshots(options: &mut Options) {
+    let Options { length, length_bytes, .. } = Options::default();
+    (options.snapshot_interval, options.snapshot_growth) = (0, 0);
+    (options.length, options.length_bytes) = (length, length_bytes);
+}
+
+/// Clients with random requests meet the limits of the store. All other operations write one short value.
+fn use_random_clients(scenario: &mut Scenario) {
+    let Scenario { cluster, workload, .. } = scenario;
+    (workload.random_clients, cluster.quota_bytes) = (cluster.clients.min(4), u64::MAX);
+    (workload.bank_clients, workload.lockers, workload.observers) = (0, 0, 0);
+    (workload.reads, workload.multi, workload.value) = (Percent(0), Percent(0), workload.value.min(16));
+    workload.watches = workload.watches.max(3);
+    super::limits::keep_snapshots_short(scenario);
+}
+
+fn has_fast_links(scenario: &Scenario) -> bool {
+    let is_delay = |entry: &Override| matches!(entry, Override::Message { effect: Delivery::Delay(_), .. });
+    scenario.network.delay.1 <= FAST_DELAY_MAX
+        && scenario.order == Order::Independent
+        && !scenario.overrides.iter().any(is_delay)
+        && !scenario.plan.iter().any(|line| matches!(line.action, Action::SlowDown(_)))
+}

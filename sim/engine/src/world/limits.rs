@@ -1,0 +1,83 @@
+//! Records which [limits](crate::coverage::lowered) a run reaches, and tells the oracles what a lowered limit costs.
+
+use super::World;
+use crate::{
+    coverage::{
+        lowered::{self, Cost, LOWERED},
+        sometimes,
+    },
+    subject::AnyService,
+};
+use iosdb_core::{
+    ConnectionId, Limit, Limits, NodeId,
+    message::{Body, ClientRequest, ClientResponse},
+    service::Service,
+};
+use iosdb_store::Store;
+
+impl World {
+    /// The service of a member that has executed nothing.
+    pub(super) fn empty_service(&self) -> AnyService {
+        let limits = iosdb_store::Limits { quota_bytes: self.scenario.cluster.quota_bytes, ..Default::default() };
+        let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
+        self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
+    }
+
+    /// Called when a member reports a limit. The time bounds of the availability oracle and the figures of failovers
+    /// assume the default limits. So a lowered limit that costs time is a disturbance, like a slow link. It delays the
+    /// member's peers too. The liveness oracle makes no such allowance.
+    pub(super) fn on_limit_reached(&mut self, limit: Limit) {
+        self.outcome.marks.record_limit(limit.name());
+        let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
+        if is_lowered && LOWERED[lowered::position(limit.name())].cost != Cost::Nothing {
+            let now = self.now();
+            self.processes.iter().for_each(|process| self.availability.disturb(process.id, now));
+            self.calm.stop_measuring();
+        }
+    }
+
+    /// Records the limits of a client that its request reveals.
+    pub(super) fn mark_request_limits(&mut self, request: &ClientRequest) {
+        let cluster = &self.scenario.cluster;
+        match request.body {
+            Body::WatchCredit { credit } if credit >= cluster.watch_credit => {
+                self.outcome.marks.record_limit("watch_credit");
+            }
+            Body::Write { sequence, acked, .. } if sequence.0 - acked.0 >= cluster.client_in_flight as u64 => {
+                self.outcome.marks.record_limit("client_in_flight");
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the limits of the store that a member's events reveal.
+    pub(super) fn mark_event_limits(&mut self, id: NodeId, response: &ClientResponse) {
+        let ClientResponse::Events { from, next, payload, .. } = response else { return };
+        sometimes!(self.outcome, RevisionFragmented, is_fragment(response));
+        let cluster = &self.scenario.cluster;
+        let Some(node) = &self.processes[usize::from(id.0)].node else { return };
+        let has_room = payload.len() < cluster.options.limits.watch_response_bytes.min(cluster.watch_credit as usize);
+        let has_scanned_all = next.0 - from.0 >= cluster.store_limits.scanned_changes as u64;
+        if has_room && has_scanned_all && *next <= node.service().revision() {
+            self.outcome.marks.record_limit("scanned_changes");
+        }
+    }
+
+    /// Breaks a connection on which the network has lost a message that the client protocol never repeats. A real
+    /// connection loses no message without breaking. Simulated connections lose all other messages silently.
+    pub(super) fn break_after_loss(&mut self, connection: ConnectionId) {
+        self.connections[connection.0 as usize].is_closed = true;
+        let (client, member) = self.link_ends(connection);
+        let delay = self.network.notification_delay(member, client, connection.0);
+        self.break_connection(connection, delay);
+    }
+}
+
+/// Whether a response carries a part of a revision's events, and more parts follow.
+pub(super) fn is_fragment(response: &ClientResponse) -> bool {
+    matches!(response, ClientResponse::Events { from, next, payload, .. } if from == next && !payload.is_empty())
+}
+
+pub(super) fn returns_credit(request: &ClientRequest) -> bool {
+    matches!(request.body, Body::WatchCredit { credit: 1.. })
+}
