@@ -17,6 +17,8 @@ use std::{
 
 /// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
+/// In a longer run, each summary describes at most this many etcd calls: the latest ones.
+const SUMMARY_CALLS_MAX: usize = 12;
 /// The number of recent events that are kept in case a violation follows.
 const RECENT_EVENTS_MAX: usize = 4000;
 /// The maximum number of recent events that are printed for a violation, under the heading "The last steps".
@@ -33,6 +35,8 @@ pub(super) struct Narrator {
     /// Whether every operation and every chosen batch is described, because there are few.
     is_detailed: bool,
     summary: Summary,
+    /// The requests of the pending etcd calls, by client and number. Empty if `is_detailed` is set.
+    pending_calls: BTreeMap<(u8, u32), String>,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
     /// Members that started for the first time since the last sentence. `first_start` is the earliest such start.
@@ -45,6 +49,8 @@ pub(super) struct Narrator {
 /// Counts of the events since the last sentence, for the next summary.
 #[derive(Debug, Default)]
 struct Summary {
+    /// The end and the description of each etcd call that has ended.
+    etcd_calls: Vec<(Time, String)>,
     answered: u64,
     not_done: u64,
     unknown: u64,
@@ -67,6 +73,7 @@ impl Narrator {
             text: String::new(),
             is_detailed: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX,
             summary: Summary::default(),
+            pending_calls: BTreeMap::new(),
             last_chosen_view: None,
             started_members: Vec::new(),
             first_start: Time::ZERO,
@@ -87,10 +94,31 @@ impl Narrator {
             self.started_members.push(*node);
             return;
         }
+        if !self.is_detailed && self.record_etcd_call(time, event) {
+            return;
+        }
         if let Some(sentence) = self.sentence(event) {
             self.write_summary();
             self.write_sentence(time, &sentence);
         }
+    }
+
+    /// Adds an etcd call to the summary when the call ends. Returns whether the event begins or ends an etcd call.
+    fn record_etcd_call(&mut self, time: Time, event: &TraceEvent) -> bool {
+        match event {
+            TraceEvent::OperationBegan { client, number, request, is_etcd_call: true, .. } => {
+                self.pending_calls.insert((*client, *number), shortened(request).to_owned());
+            }
+            TraceEvent::OperationEnded { client, number, outcome, why } => {
+                let Some(request) = self.pending_calls.remove(&(*client, *number)) else { return false };
+                let result = describe_result(outcome, why.as_deref());
+                self.summary
+                    .etcd_calls
+                    .push((time, format!("c{client} has called {request}: {}.", shortened(&result))));
+            }
+            _ => return false,
+        }
+        true
     }
 
     fn remember(&mut self, time: Time, event: &TraceEvent) {
@@ -120,8 +148,7 @@ impl Narrator {
         last.reverse();
         let mut text = String::from("\nThe last steps\n");
         for (time, event) in last {
-            let end = event.char_indices().nth(EVENT_WIDTH).map_or(event.len(), |(end, _)| end);
-            writeln!(text, "  {} {}", timestamp(*time), &event[..end]).expect("writing to a string cannot fail");
+            writeln!(text, "  {} {}", timestamp(*time), shortened(event)).expect("writing to a string cannot fail");
         }
         self.text += &text;
     }
@@ -152,9 +179,12 @@ impl Narrator {
             let sentence = format!("({}{view}: a quorum holds {pronoun} durably)", format_chosen(&chosen));
             writeln!(self.text, "{:>18}{sentence}", "").expect("writing to a string cannot fail");
         }
+        let calls = &mut self.summary.etcd_calls;
+        let latest_calls = calls.split_off(calls.len().saturating_sub(SUMMARY_CALLS_MAX));
         if let Some(line) = std::mem::take(&mut self.summary).into_line() {
             writeln!(self.text, "{:>18}{line}", "").expect("writing to a string cannot fail");
         }
+        latest_calls.iter().for_each(|(time, call)| self.write_sentence(*time, call));
     }
 
     fn sentence(&mut self, event: &TraceEvent) -> Option<String> {
@@ -229,8 +259,7 @@ impl Narrator {
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
                 if self.is_detailed {
-                    let why = why.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-                    return Some(format!("c{client}.{number} ends: {}{why}.", Reply(outcome)));
+                    return Some(format!("c{client}.{number} ends: {}.", describe_result(outcome, why.as_deref())));
                 }
                 match outcome {
                     Outcome::Done { .. } => self.summary.answered += 1,
@@ -249,6 +278,15 @@ impl Narrator {
         }
         None
     }
+}
+
+fn describe_result(outcome: &Outcome, why: Option<&str>) -> String {
+    format!("{}{}", Reply(outcome), why.map(|why| format!(" ({why})")).unwrap_or_default())
+}
+
+/// The first [`EVENT_WIDTH`] characters of a text.
+fn shortened(text: &str) -> &str {
+    text.char_indices().nth(EVENT_WIDTH).map_or(text, |(end, _)| &text[..end])
 }
 
 /// Describes a fault, its consequence or its end. `None` if the event deserves no sentence.
@@ -385,6 +423,7 @@ impl Summary {
             parts.push(format_chosen(&self.chosen));
         }
         for (number, one, many) in [
+            (self.etcd_calls.len() as u64, "earlier etcd call", "earlier etcd calls"),
             (self.retries, "retry", "retries"),
             (self.snapshots, "snapshot taken", "snapshots taken"),
             (self.pre_votes, "pre-vote", "pre-votes"),

@@ -107,3 +107,9 @@ fn absence_of_necessary_lines_is_reported() {
         &["What mattered", "No single line"],
     );
 }
+
+#[test]
+fn a_long_run_shows_the_latest_etcd_calls() {
+    let story = story("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
+    assert_contains_in_order(&story, &["earlier etcd calls", "c0 has called etcd KV/Put at n", "key:\"last\"", ": ok"]);
+}

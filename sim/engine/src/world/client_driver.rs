@@ -527,9 +527,6 @@ impl World {
         client.operations_begun += 1;
         let number = client.operations_begun;
         client.pending.push(self.records.len());
-        if self.listener.is_some() {
-            self.trace(TraceEvent::OperationBegan { client: client_id, number, request: text.to_string(), origin });
-        }
         match execution_mode {
             ExecutionMode::Read(ReadMode::Stale) => self.history.invoke_stale(invoked.0, u64::from(client_id), verbs),
             ExecutionMode::Read(ReadMode::Leader | ReadMode::Participant) | ExecutionMode::Write => {
@@ -540,6 +537,10 @@ impl World {
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
         if self.send_as_etcd_call(self.records.len() - 1) {
             return;
+        }
+        if self.listener.is_some() {
+            let request = text.to_string();
+            self.trace(TraceEvent::OperationBegan { client: client_id, number, request, origin, is_etcd_call: false });
         }
         let deadline = match (origin, self.phase) {
             // An operation of the liveness phase must succeed, so its deadline is the end of the phase.

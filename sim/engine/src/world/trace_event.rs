@@ -286,6 +286,7 @@ pub enum TraceEvent {
         /// The request as text.
         request: String,
         origin: Origin,
+        is_etcd_call: bool,
     },
     /// An operation has ended, as far as the client knows.
     OperationEnded {

@@ -244,12 +244,10 @@ impl World {
         if let Some(text) = text {
             let name = method.path.rsplit('.').next().unwrap_or_default();
             let request = format!("etcd {name} at {}{} {text}", context.node, if is_json { " as JSON" } else { "" });
-            match context.number {
-                Some(number) => {
-                    self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Workload })
-                }
-                None => self.trace_claim(client, "etcd", || format!("sends it as {request}")),
-            }
+            let record = method.position.map(|position| &self.records[position]);
+            let (number, origin) =
+                record.map_or((OPERATIONS_MAX + number, Origin::Workload), |record| (record.number, record.origin));
+            self.trace(TraceEvent::OperationBegan { client, number, request, origin, is_etcd_call: true });
         }
         let deadline = match method.timeout {
             Timeout::Usual => Some(now + self.scenario.cluster.client_deadline),
