@@ -37,6 +37,7 @@ pub(crate) struct Connection {
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
     allowed_hosts: Rc<AllowedHosts>,
+    output_bytes_max: usize,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
     has_input_ended: bool,
@@ -44,13 +45,14 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub fn new(allowed_hosts: Rc<AllowedHosts>) -> Self {
+    pub fn new(allowed_hosts: Rc<AllowedHosts>, output_bytes_max: usize) -> Self {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
             memory: 0,
             opened_at: None,
             allowed_hosts,
+            output_bytes_max,
             first_bytes: BytesMut::new(),
             has_input_ended: false,
             protocol: None,
@@ -91,7 +93,8 @@ impl Connection {
     pub fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
         let opened_at = *self.opened_at.get_or_insert(now);
         if self.protocol.is_none() {
-            self.protocol = self.detect_protocol(opened_at);
+            self.protocol =
+                self.detect_protocol(opened_at).inspect(|protocol| protocol.pipe().limit_output(self.output_bytes_max));
         }
         match &mut self.protocol {
             Some(protocol) => protocol.advance(now, events),

@@ -6,12 +6,12 @@ use crate::{
     connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
-    limits::Limits,
+    limits::{Limits, ReachedLimits},
     services,
     sessions::StoreRequest,
     shared_replies::SharedReplies,
     status::MemberStatus,
-    transport::{Event, OUTPUT_MAX, Protocol},
+    transport::{Event, Protocol},
     version::Version,
 };
 use bytes::Bytes;
@@ -46,6 +46,7 @@ pub struct HttpRequest {
 /// [`Gateway::take_unsent`] returns.
 pub struct Gateway {
     limits: Limits,
+    reached_limits: ReachedLimits,
     allowed_hosts: Rc<AllowedHosts>,
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
@@ -75,8 +76,10 @@ pub struct Gateway {
 impl Gateway {
     /// `scheme` is the scheme of the members' URLs: `http` or `https`. `seed` seeds the jitter of retries.
     pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
+        let reached_limits = ReachedLimits::default();
         Self {
             limits,
+            reached_limits: reached_limits.clone(),
             allowed_hosts: Rc::default(),
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
@@ -85,7 +88,7 @@ impl Gateway {
             decompress_cursor: ConnectionId(0),
             connection_memory: 0,
             closed_connections: Vec::new(),
-            calls: Calls::new(scheme, limits, seed),
+            calls: Calls::new(scheme, limits, reached_limits, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
             stream_by_call: BTreeMap::new(),
@@ -117,7 +120,7 @@ impl Gateway {
 
     /// Adds a new connection. Its id must not have been used before.
     pub fn connect(&mut self, connection: ConnectionId) {
-        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone()));
+        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone(), self.limits.output_bytes_max));
         self.active_connections.insert(connection);
     }
 
@@ -236,6 +239,11 @@ impl Gateway {
         self.refused_calls
     }
 
+    /// Takes the names of the fields of [`Limits`] at which work was split, deferred or refused.
+    pub fn take_reached_limits(&mut self) -> BTreeSet<&'static str> {
+        self.reached_limits.take()
+    }
+
     /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total by closing
     /// connections.
     pub fn memory(&self) -> usize {
@@ -298,7 +306,7 @@ impl Gateway {
     /// Bytes to send. If the output buffer was full, more may follow in the next turn.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
         let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
-        if output.len() >= OUTPUT_MAX {
+        if self.reached_limits.record("output_bytes_max", output.len() >= self.limits.output_bytes_max) {
             self.active_connections.insert(connection);
         }
         output
@@ -492,7 +500,9 @@ impl Gateway {
         let scope = self.scope(stream.connection);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.calls.len() >= self.limits.calls_max || (scope == Scope::Surplus && !is_probe()) {
+        } else if self.reached_limits.record("calls_max", self.calls.len() >= self.limits.calls_max)
+            || (scope == Scope::Surplus && !is_probe())
+        {
             error::TOO_MANY_REQUESTS
         } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER

@@ -1,6 +1,8 @@
 //! The limits of a gateway.
 
+use crate::transport::OUTPUT_MAX;
 use iosdb_core::Span;
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
 /// Limits for all clients together, and for each of their streams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +19,18 @@ pub struct Limits {
     pub fragment_bytes: usize,
     /// How often a watch with `progress_notify` gets a notification while it has no events.
     pub progress_interval: Span,
+    /// Maximum bytes of a call's messages that wait to be handled. A call that exceeds the limit is ended.
+    pub inbox_bytes_max: usize,
+    /// Maximum bytes buffered for a socket. The last write of the HTTP library may exceed the limit.
+    pub output_bytes_max: usize,
+    /// Once a session has this many requests in flight, further requests use the next session.
+    pub session_requests_max: usize,
+    /// Maximum number of sessions, not counting the one for urgent requests. When all are full, requests are refused.
+    pub sessions_max: usize,
+    /// Maximum number of leases refreshed by one request.
+    pub refresh_batch_max: usize,
+    /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
+    pub ended_watches_max: usize,
 }
 
 impl Default for Limits {
@@ -28,6 +42,30 @@ impl Default for Limits {
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
             progress_interval: Span::secs(5),
+            inbox_bytes_max: 8 << 20,
+            output_bytes_max: OUTPUT_MAX,
+            session_requests_max: 64,
+            sessions_max: 64,
+            refresh_batch_max: 10_000,
+            ended_watches_max: 1024,
         }
+    }
+}
+
+/// The names of the fields of [`Limits`] at which a gateway has split, deferred or refused work. Clones share one set.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReachedLimits(Rc<RefCell<BTreeSet<&'static str>>>);
+
+impl ReachedLimits {
+    /// Records the limit `name` if `is_reached` is set. Returns `is_reached`.
+    pub fn record(&self, name: &'static str, is_reached: bool) -> bool {
+        if is_reached {
+            self.0.borrow_mut().insert(name);
+        }
+        is_reached
+    }
+
+    pub fn take(&self) -> BTreeSet<&'static str> {
+        self.0.take()
     }
 }

@@ -23,7 +23,7 @@ pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
 /// while a request is unanswered, and `h2` does not read while the client has not read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
-/// Maximum bytes buffered for the socket. At this limit the library has to stop writing.
+/// Maximum bytes buffered for the socket, by default. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
 /// An output buffer above this size is freed once its data is sent, because the connection may never need it again.
 const OUTPUT_RETAINED_MAX: usize = 32 << 10;
@@ -146,6 +146,8 @@ struct Buffers {
     /// the capacity.
     is_input_large: bool,
     output: BytesMut,
+    /// `None` means [`OUTPUT_MAX`].
+    output_bytes_max: Option<usize>,
     /// The client has closed its sending direction, so no more input will arrive.
     has_ended: bool,
 }
@@ -178,7 +180,12 @@ impl Pipe {
 
     /// Whether the library has to stop writing until the socket has taken data.
     pub fn is_full(&self) -> bool {
-        self.0.borrow().output.len() >= OUTPUT_MAX
+        let buffers = self.0.borrow();
+        buffers.output.len() >= buffers.output_bytes_max.unwrap_or(OUTPUT_MAX)
+    }
+
+    pub fn limit_output(&self, bytes_max: usize) {
+        self.0.borrow_mut().output_bytes_max = Some(bytes_max);
     }
 
     pub fn take_output(&self) -> Bytes {

@@ -132,6 +132,7 @@ impl Call {
     /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.
     pub async fn send(&self, message: &impl Message) {
         if self.inbox.borrow().has_backpressure() {
+            self.record_limit("unread_bytes_max", true);
             let length = message.encoded_len();
             self.charge_memory(length);
             self.wait_for_capacity().await;
@@ -149,11 +150,17 @@ impl Call {
         self.shared.borrow().limits
     }
 
+    /// Records the limit `name` if `is_reached` is set. Returns `is_reached`.
+    pub fn record_limit(&self, name: &'static str, is_reached: bool) -> bool {
+        self.shared.borrow().reached_limits.record(name, is_reached)
+    }
+
     /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.
     pub fn charge_reply(&self, bytes: usize) -> Result<(), Error> {
         self.charge_memory(bytes);
         let limit = self.limits().reply_bytes_max;
-        if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
+        let is_too_long = self.record_limit("reply_bytes_max", self.inbox.borrow().memory.bytes > limit);
+        if is_too_long { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
     /// Counts `bytes`, which the call buffers for a later message, toward its memory until [`Call::release_memory`].

@@ -13,8 +13,6 @@ use std::{
     rc::Rc,
 };
 
-/// Maximum bytes of queued messages in one inbox.
-const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes counted for each event besides its payload.
 const EVENT_OVERHEAD: usize = 64;
 
@@ -88,7 +86,7 @@ pub(super) struct Inbox {
     pub completions: Vec<(RequestId, Completion)>,
     pub memory: Memory,
     /// Bytes of the messages among `events`.
-    message_bytes: usize,
+    pub message_bytes: usize,
     /// Number of messages that have arrived.
     pub received_count: u64,
     /// Bytes of replies that the transport has not taken yet.
@@ -129,11 +127,6 @@ impl Inbox {
         let message = message.clone();
         self.pop();
         Some(message)
-    }
-
-    /// Whether the client sends messages faster than the call can handle them.
-    pub fn is_overflowing(&self) -> bool {
-        self.message_bytes > MESSAGE_BYTES_MAX
     }
 
     /// Whether the call must wait until its client has read replies.

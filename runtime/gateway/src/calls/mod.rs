@@ -20,7 +20,7 @@ pub(crate) use state::CallOutput;
 use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
-    limits::Limits,
+    limits::{Limits, ReachedLimits},
     sessions::{DIRECT_CONNECTION, StoreRequest},
     status::MemberStatus,
     version::Version,
@@ -64,9 +64,9 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
+    pub fn new(scheme: &'static str, limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
         Self {
-            shared: Rc::new(RefCell::new(Shared::new(scheme, limits, seed))),
+            shared: Rc::new(RefCell::new(Shared::new(scheme, limits, reached_limits, seed))),
             tasks: BTreeMap::new(),
             ready: VecDeque::new(),
             last_call: CallId::default(),
@@ -185,7 +185,8 @@ impl Calls {
     pub fn deliver(&mut self, call: CallId, event: CallEvent) {
         let Some(task) = self.tasks.get(&call) else { return };
         task.inbox.borrow_mut().push(event);
-        if task.inbox.borrow().is_overflowing() {
+        let is_overflowing = task.inbox.borrow().message_bytes > self.shared.borrow().limits.inbox_bytes_max;
+        if self.shared.borrow().reached_limits.record("inbox_bytes_max", is_overflowing) {
             return self.end(call, Err(error::TOO_MANY_REQUESTS));
         }
         self.ready.push_back(call);

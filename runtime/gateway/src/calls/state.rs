@@ -3,7 +3,7 @@
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
-    limits::Limits,
+    limits::{Limits, ReachedLimits},
     sessions::Sessions,
     status::MemberStatus,
     version::Version,
@@ -44,6 +44,7 @@ pub(super) struct Shared {
     /// `None` while the member is starting.
     pub member: Option<MemberStatus>,
     pub limits: Limits,
+    pub reached_limits: ReachedLimits,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -52,14 +53,15 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
+    pub fn new(scheme: &'static str, limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
         Self {
             now: Time::ZERO,
             scheme,
             version: Version::default(),
             member: None,
             limits,
-            sessions: Sessions::new(seed),
+            sessions: Sessions::new(limits, reached_limits.clone(), seed),
+            reached_limits,
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),

@@ -15,8 +15,6 @@ use iosdb_store::{List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios accepts such a TTL, but grants at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
-/// Maximum number of leases refreshed by one request.
-const REFRESH_BATCH_MAX: usize = 10_000;
 
 fn lease(id: i64) -> LeaseId {
     LeaseId(id.cast_unsigned())
@@ -51,7 +49,7 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
-        while ids.len() < REFRESH_BATCH_MAX
+        while !call.record_limit("refresh_batch_max", ids.len() >= call.limits().refresh_batch_max)
             && let Some(message) = call.buffered_message()
         {
             ids.push(decode::<LeaseKeepAliveRequest>(message)?.id);

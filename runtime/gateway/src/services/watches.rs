@@ -38,8 +38,6 @@ const NO_WATCH: i64 = -1;
 /// time, up to [`BACKOFF_MAX`].
 const RETRY_DELAY: Span = Span::millis(100);
 const BACKOFF_MAX: Span = Span::secs(2);
-/// The maximum number of ids in a stream's `ended_watches`.
-const ENDED_WATCHES_MAX: usize = 1024;
 
 /// One watch of a stream.
 struct StreamWatch {
@@ -251,6 +249,7 @@ impl WatchStream<'_> {
             watch.parts.push(payload.clone());
         }
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
+            self.call.record_limit("reply_bytes_max", true);
             let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
             let cancel_reason =
                 format!("the events of revision {revision} have more than {limit} MiB; watch it without prev_kv");
@@ -263,6 +262,7 @@ impl WatchStream<'_> {
         (watch.next_revision, watch.backoff) = (next, RETRY_DELAY);
         watch.consumed_bytes += payload.len() as u32;
         if watch.consumed_bytes >= self.call.limits().watch_credit_bytes / 2 {
+            self.call.record_limit("watch_credit_bytes", true);
             self.call.add_credit(tag, std::mem::take(&mut watch.consumed_bytes));
         }
         let Some(progress_target) = watch.progress_target else { return };
@@ -317,7 +317,8 @@ impl WatchStream<'_> {
     /// Ends a watch that its client has not canceled.
     async fn end(&mut self, final_response: WatchResponse) {
         self.remove_watch(final_response.watch_id);
-        if self.ended_watches.len() == ENDED_WATCHES_MAX {
+        if self.call.record_limit("ended_watches_max", self.ended_watches.len() == self.call.limits().ended_watches_max)
+        {
             self.ended_watches.pop_first();
         }
         self.ended_watches.insert(final_response.watch_id);
@@ -425,6 +426,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], want
         for event in List::<Event<'_>>::new(payload).items() {
             let event = event_of(payload, &event);
             if wants_fragments && size >= call.limits().fragment_bytes {
+                call.record_limit("fragment_bytes", true);
                 call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
                 size = 0;
             }

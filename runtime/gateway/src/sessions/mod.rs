@@ -8,7 +8,10 @@
 
 mod session;
 
-use crate::ids::RequestId;
+use crate::{
+    ids::RequestId,
+    limits::{Limits, ReachedLimits},
+};
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
@@ -21,9 +24,6 @@ use session::{Outbox, Session};
 pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that the session can be derived from a connection id.
 const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
-const REQUESTS_PER_SESSION: usize = 64;
-/// Maximum number of sessions, not counting the one for urgent requests.
-const SESSIONS_MAX: usize = 64;
 /// The index of the session for urgent requests.
 const URGENT_SESSION: usize = 0;
 
@@ -41,13 +41,15 @@ pub(crate) struct StoreRequest {
 #[derive(Debug)]
 pub(crate) struct Sessions {
     pool: Vec<Session>,
+    limits: Limits,
+    reached_limits: ReachedLimits,
     seed: u64,
     outbox: Outbox,
 }
 
 impl Sessions {
-    pub fn new(seed: u64) -> Self {
-        Self { pool: Vec::new(), seed, outbox: Outbox::default() }
+    pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
+        Self { pool: Vec::new(), limits, reached_limits, seed, outbox: Outbox::default() }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -70,12 +72,17 @@ impl Sessions {
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
+        let Limits { session_requests_max, sessions_max, .. } = self.limits;
+        let is_full = |session: &Session| session.outstanding() >= session_requests_max;
         // Use the first session with room, so that a low load needs few sessions.
-        let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
-        let Some(index) = (if is_urgent { Some(URGENT_SESSION) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
-            let why = WhyNotDone::QueueFull { limit: REQUESTS_PER_SESSION * SESSIONS_MAX };
+        let has_room = |index: &usize| !self.pool.get(*index).is_some_and(is_full);
+        let Some(index) = (if is_urgent { Some(URGENT_SESSION) } else { (1..=sessions_max).find(has_room) }) else {
+            self.reached_limits.record("session_requests_max", true);
+            self.reached_limits.record("sessions_max", true);
+            let why = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
             return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
+        self.reached_limits.record("session_requests_max", !is_urgent && index > 1);
         for new_index in self.pool.len() as u64..=index as u64 {
             let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTION_IDS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
@@ -158,20 +165,21 @@ mod tests {
 
     #[test]
     fn exhausted_pool_refuses_all_but_urgent_requests() {
-        let mut sessions = Sessions::new(1);
+        let mut sessions = Sessions::new(Limits::default(), ReachedLimits::default(), 1);
+        let Limits { session_requests_max, sessions_max, .. } = sessions.limits;
         let mut is_refused = |id, is_urgent| {
             sessions.submit(Time(1), RequestId(id), read(is_urgent));
             sessions.next_outcome().is_some()
         };
-        let limit = (REQUESTS_PER_SESSION * SESSIONS_MAX) as u64;
+        let limit = (session_requests_max * sessions_max) as u64;
         assert!((0..limit).all(|id| !is_refused(id, false)));
         assert!(is_refused(limit, false) && !is_refused(limit + 1, true));
-        assert_eq!(sessions.pool.len(), 1 + SESSIONS_MAX);
+        assert_eq!(sessions.pool.len(), 1 + sessions_max);
     }
 
     #[test]
     fn response_on_a_closed_connection_is_ignored() {
-        let mut sessions = Sessions::new(1);
+        let mut sessions = Sessions::new(Limits::default(), ReachedLimits::default(), 1);
         sessions.submit(Time(2), RequestId(9), read(false));
         let (first, tag) = sent_read(&mut sessions);
         let response = || ClientResponse::Read { tag, revision: Revision(7), payload: Bytes::new() };

@@ -10,6 +10,7 @@ use crate::{
     },
 };
 use iosdb_core::Span;
+use iosdb_store::{Store, WorkLimits};
 
 fn grant(world: &mut World, ttl: i64, id: i64) -> Result<LeaseGrantResponse, super::CodeAndText> {
     world.call("/etcdserverpb.Lease/LeaseGrant", &LeaseGrantRequest { ttl, id })
@@ -74,4 +75,14 @@ fn keep_alive_of_an_expired_lease_returns_ttl_zero() {
     stream.close();
     assert_eq!(stream.next::<LeaseKeepAliveResponse>(&mut world), None);
     assert_eq!(stream.end, Some(Ok(())));
+}
+
+#[test]
+fn long_list_of_leases_is_read_in_pages() {
+    let mut world = World::new();
+    // A reply has room for eight ids.
+    world.store = Store::with_work_limits(Default::default(), WorkLimits { reply_bytes: 64, ..WorkLimits::DEFAULT });
+    (1..=20).for_each(|id| assert!(grant(&mut world, 10, id).is_ok()));
+    let list: LeaseLeasesResponse = world.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}).unwrap();
+    assert!(list.leases.iter().map(|lease| lease.id).eq(1..=20), "{list:?}");
 }

@@ -1,5 +1,5 @@
-//! The limits of the core, the client and the store that simulated data reaches only after the generator has lowered
-//! them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
+//! The limits of the core, the client, the store and the gateway that simulated data reaches only after the generator
+//! has lowered them. Each limit is a key of the `cluster` directive, and reaching it is a coverage goal.
 
 use std::ops::RangeInclusive;
 
@@ -18,8 +18,14 @@ pub enum Cost {
     SessionExpiry,
     /// More round trips between a watching client and its member.
     WatchRoundTrips,
-    /// Replies of the store are shortened or refused. Only the clients with random requests expect that.
+    /// Replies of the store are shortened or refused. Only random requests and random etcd calls expect that.
     ShortReplies,
+    /// Etcd calls are refused.
+    RefusedCalls,
+    /// A gateway opens more sessions, and keeps each of them alive.
+    Sessions,
+    /// More messages on the link from a member to an etcd client.
+    Segments,
 }
 
 pub struct LoweredLimit {
@@ -69,7 +75,23 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("request_keys", 2..=3, Cost::ShortReplies),
     limit("deletion_bytes", 64..=200, Cost::ShortReplies),
     limit("expired_keys", 1..=1, Cost::ShortReplies),
+    limit("gateway_unread_bytes_max", 1..=256, Cost::Nothing),
+    limit("gateway_watch_credit_bytes", 2..=1024, Cost::Nothing),
+    limit("gateway_fragment_bytes", 1..=128, Cost::Nothing),
+    limit("gateway_refresh_batch_max", 1..=2, Cost::Nothing),
+    limit("gateway_ended_watches_max", 1..=1, Cost::Nothing),
+    limit("gateway_output_bytes_max", 32..=512, Cost::Segments),
+    limit("gateway_session_requests_max", 1..=3, Cost::Sessions),
+    limit("gateway_sessions_max", 1..=2, Cost::RefusedCalls),
+    // Added to two calls for each etcd client, minus one: a client needs its watch stream and one more call.
+    limit("gateway_calls_max", 1..=3, Cost::RefusedCalls),
+    // The lowest value leaves room for an operation on one key. Clients with watches get more.
+    limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
+    limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
 ];
+
+/// The key of a gateway's limit is this prefix and the name of the field.
+pub const GATEWAY_PREFIX: &str = "gateway_";
 
 /// The position of a limit in [`LOWERED`].
 pub fn position(key: &str) -> usize {

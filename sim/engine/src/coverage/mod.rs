@@ -165,6 +165,8 @@ marks! {
     EtcdStreamProgress = "etcd_stream_progress",
     /// An etcd read is refused, because its revision is compacted.
     EtcdReadCompacted = "etcd_read_compacted",
+    /// An etcd client gets a range that its gateway has read in several pages.
+    EtcdRangePaged = "etcd_range_paged",
     /// The lease of an etcd client ends while the client waits for a lock or for leadership.
     EtcdWaiterExpired = "etcd_waiter_expired",
 }

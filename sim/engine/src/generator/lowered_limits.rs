@@ -3,7 +3,7 @@
 
 use super::{combinations::add, draw::Draw, rare};
 use crate::{
-    coverage::lowered::{Cost, LOWERED},
+    coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
         Action, ClientId, Cluster, Delivery, Endpoint, Operation, Order, Override, Percent, Scenario, Target, Verb,
         faults::{CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
@@ -19,6 +19,8 @@ const FAST_DELAY_MAX: Span = Span::millis(3);
 const NARROW_WINDOW_MAX: u64 = 8;
 /// The most concurrent operations that can be served one at a time without starving a client.
 const FEW_OPERATIONS_MAX: u32 = 32;
+/// The most bytes that a gateway's inbox counts for the requests with which an etcd client resumes all its watches.
+const RESUME_BYTES_MAX: u64 = 460;
 
 /// Lowers each limit that the scenario can afford with probability one half. The rest of the scenario must be final.
 pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
@@ -29,11 +31,11 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     if draw.one_in(3) {
         remove_snapshots(&mut scenario.cluster.options);
     }
-    // The checks of etcd calls expect no refusals at limits, and each gateway opens sessions of its own.
+    // The checks of etcd calls expect no refusals at the limits of the core, and each gateway opens its own sessions.
     let may_refuse = scenario.workload.etcd.clients == 0;
-    let has_short_replies = may_refuse && draw.coin();
+    let has_short_replies = (may_refuse || scenario.workload.etcd.calls > 0) && draw.coin();
     if has_short_replies {
-        use_random_clients(scenario);
+        use_random_requests(scenario);
     }
     let window = configurations.iter().map(Configuration::window).max().expect("epoch 0 has a configuration");
     let session_ttl = configurations.iter().map(Configuration::session_ttl).fold(Span::ZERO, Span::max);
@@ -41,6 +43,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
         let Scenario { cluster, workload, .. } = &*scenario;
         let operations = (u32::from(cluster.clients) * u32::from(workload.in_flight)).min(workload.ops);
         let is_affordable = match limit.cost {
+            _ if limit.key.starts_with(GATEWAY_PREFIX) && workload.etcd.clients == 0 => false,
             Cost::Nothing => true,
             Cost::RoundTrips => has_fast_links(scenario),
             Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
@@ -48,10 +51,15 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::SessionExpiry => may_refuse && cluster.session_ttl.max(session_ttl) <= Span::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
             Cost::ShortReplies => has_short_replies,
+            Cost::RefusedCalls => operations <= FEW_OPERATIONS_MAX,
+            Cost::Sessions => configurations.iter().all(|configuration| configuration.window() >= NARROW_WINDOW_MAX),
+            Cost::Segments => scenario.client_network.queue == Scenario::default().client_network.queue,
         };
         let base = match limit.key {
             "log_gap_entries" => window,
             "sessions" => u64::from(cluster.clients) - 1,
+            "gateway_calls_max" => 2 * u64::from(workload.etcd.clients.max(1)) - 1,
+            "gateway_inbox_bytes_max" if workload.etcd.watch_requests > 0 => RESUME_BYTES_MAX - limit.values.start(),
             _ => 0,
         };
         if is_affordable && draw.coin() {
@@ -64,7 +72,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Some limits are reached only if another limit is low too.
-fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, .. }: &mut Cluster) {
+fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, gateway_limits, .. }: &mut Cluster) {
     if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
         // Otherwise promises omit hardly any batch, and a candidate has fetched all others before it needs them.
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
@@ -73,6 +81,13 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
     if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {
         // A revision is fragmented only if its events exceed both limits.
         limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
+    }
+    let default = iosdb_gateway::Limits::default();
+    if gateway_limits.session_requests_max < default.session_requests_max {
+        // The timeouts of a scenario allow for the keep-alives of only a few sessions.
+        gateway_limits.sessions_max = gateway_limits.sessions_max.min(3);
+    } else if gateway_limits.sessions_max < default.sessions_max {
+        (gateway_limits.sessions_max, gateway_limits.session_requests_max) = (1, 2 * gateway_limits.sessions_max);
     }
 }
 
@@ -156,10 +171,16 @@ fn remove_snapshots(options: &mut Options) {
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Clients with random requests meet the limits of the store. All other operations write one short value.
-fn use_random_clients(scenario: &mut Scenario) {
+/// Random requests or random etcd calls meet the limits of the store. All other operations write one short value.
+fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
-    (workload.random_clients, cluster.quota_bytes) = (cluster.clients.min(4), u64::MAX);
+    if workload.etcd.clients == 0 {
+        workload.random_clients = cluster.clients.min(4);
+    } else {
+        (workload.etcd.calls, workload.etcd.lease_calls) = (workload.etcd.calls.max(160), 0);
+        cluster.store_limits.range_keys = 1;
+    }
+    cluster.quota_bytes = u64::MAX;
     (workload.bank_clients, workload.lockers, workload.observers) = (0, 0, 0);
     (workload.reads, workload.multi, workload.value) = (Percent(0), Percent(0), workload.value.min(16));
     workload.watches = workload.watches.max(3);

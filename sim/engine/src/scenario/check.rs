@@ -102,6 +102,11 @@ fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
         format!("a number of etcd calls is above {OPERATIONS_MAX}")
     })?;
+    // With a credit of 1, a gateway would return credit after every response, even after an empty one.
+    require(scenario.cluster.gateway_limits.watch_credit_bytes >= 2, || {
+        "gateway_watch_credit_bytes is below 2".into()
+    })?;
+    require(scenario.cluster.gateway_limits.output_bytes_max >= 1, || "gateway_output_bytes_max is 0".into())?;
     require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())?;
     require(etcd.clients == 0 || scenario.workload.random_clients == 0 && !scenario.may_refuse_puts(), || {
         "etcd_clients cannot be combined with random_clients, alarms or quota_bytes".into()

@@ -265,6 +265,17 @@ record! { Cluster {
     "client_in_flight" => client_in_flight;
     "client_operations" => client_operations;
     "watch_credit" => watch_credit;
+    "gateway_unread_bytes_max" => gateway_limits.unread_bytes_max;
+    "gateway_watch_credit_bytes" => gateway_limits.watch_credit_bytes;
+    "gateway_fragment_bytes" => gateway_limits.fragment_bytes;
+    "gateway_refresh_batch_max" => gateway_limits.refresh_batch_max;
+    "gateway_ended_watches_max" => gateway_limits.ended_watches_max;
+    "gateway_output_bytes_max" => gateway_limits.output_bytes_max;
+    "gateway_session_requests_max" => gateway_limits.session_requests_max;
+    "gateway_sessions_max" => gateway_limits.sessions_max;
+    "gateway_calls_max" => gateway_limits.calls_max;
+    "gateway_inbox_bytes_max" => gateway_limits.inbox_bytes_max;
+    "gateway_reply_bytes_max" => gateway_limits.reply_bytes_max;
 } }
 
 record! { Links {

@@ -138,6 +138,7 @@ pub struct Cluster {
     /// The local settings of every member.
     pub options: Options,
     pub store_limits: WorkLimits,
+    pub gateway_limits: iosdb_gateway::Limits,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. A client
@@ -206,6 +207,7 @@ impl Default for Cluster {
                 ..Options::default()
             },
             store_limits: WorkLimits::DEFAULT,
+            gateway_limits: iosdb_gateway::Limits::default(),
             clients: 2,
             known_members: NODES_MAX,
             client_retry: Span::millis(300),

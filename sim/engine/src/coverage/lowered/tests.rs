@@ -1,7 +1,7 @@
-//! Every limit in the source of the core and the store is counted by `sim covers`, or docs/simulator.md says why
-//! it is not.
+//! Every limit in the source of the core, the store and the gateway is counted by `sim covers`, or docs/simulator.md
+//! says why it is not.
 
-use super::LOWERED;
+use super::{GATEWAY_PREFIX, LOWERED};
 use crate::scenario::{Cluster, fields::Record};
 use iosdb_core::Limit;
 use std::{collections::BTreeSet, fs, path::Path};
@@ -44,7 +44,9 @@ fn code_spans(text: &str) -> impl Iterator<Item = &str> {
 fn every_limit_constant_is_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut declared = BTreeSet::new();
-    ["core/src", "core/store/src"].into_iter().for_each(|folder| collect_limits(&root.join(folder), &mut declared));
+    for folder in ["core/src", "core/store/src", "runtime/gateway/src"] {
+        collect_limits(&root.join(folder), &mut declared);
+    }
     let document = fs::read_to_string(root.join("docs/simulator.md")).unwrap();
     let section = document.split("\n## ").find(|section| section.starts_with("Constants that")).unwrap();
     let is_constant = |span: &&str| span.split_once("::").is_some_and(|(_, name)| name == name.to_uppercase());
@@ -68,7 +70,14 @@ fn a_new_limit_constant_is_found() {
 fn the_generator_lowers_every_field_of_the_limits() {
     let store_limits = format!("{:?}", Cluster::default().store_limits);
     let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
-    for field in Limit::ALL.iter().map(|limit| limit.name()).chain(store_fields) {
+    let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
+    let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
+    let gateway_keys: Vec<String> = gateway_fields
+        .filter(|field| *field != "progress_interval")
+        .map(|field| [GATEWAY_PREFIX, field].concat())
+        .collect();
+    let core_fields = Limit::ALL.iter().map(|limit| limit.name());
+    for field in core_fields.chain(store_fields).chain(gateway_keys.iter().map(String::as_str)) {
         assert!(Cluster::KEYS.contains(&field) && LOWERED.iter().any(|limit| limit.key == field), "{field}");
     }
 }

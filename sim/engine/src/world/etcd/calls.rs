@@ -27,13 +27,14 @@ use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 const WINDOW_BYTES: u32 = 1 << 20;
 /// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
 const CALL_ENDED: &str = "the call has ended";
+pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 /// The errors which guarantee that a write never takes effect. Any call may fail with one of them.
 const REFUSALS: [&str; 6] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: rpc not supported for learner",
     "etcdserver: mvcc: database space exceeded",
-    "etcdserver: request is too large",
+    TOO_LARGE,
     "etcdserver: corrupt cluster",
 ];
 

@@ -7,6 +7,7 @@
 use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
     choice::Stream,
+    coverage::lowered::GATEWAY_PREFIX,
     world::{World, client_driver::OPERATOR},
 };
 use bytes::Bytes;
@@ -34,10 +35,11 @@ impl World {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
             let seed = self.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
             let progress_interval = self.scenario.cluster.options.election_timeout.times(2);
-            let mut limits = Limits { progress_interval, ..Limits::default() };
+            let mut limits = Limits { progress_interval, ..self.scenario.cluster.gateway_limits };
             if let bytes @ 1.. = self.scenario.workload.etcd.buffer_bytes {
-                limits.watch_credit_bytes = bytes;
-                (limits.unread_bytes_max, limits.fragment_bytes) = (bytes as usize, bytes as usize);
+                limits.watch_credit_bytes = limits.watch_credit_bytes.min(bytes);
+                limits.unread_bytes_max = limits.unread_bytes_max.min(bytes as usize);
+                limits.fragment_bytes = limits.fragment_bytes.min(bytes as usize);
             }
             SimGateway { gateway: Gateway::new("http", limits, seed), timer: Timer::default() }
         };
@@ -146,6 +148,9 @@ impl World {
         for (connection, _) in self.gateway(id).take_closed() {
             self.gateway(id).disconnect(connection);
             self.close_etcd_connection(connection.0 as usize, false);
+        }
+        for name in self.gateway(id).take_reached_limits() {
+            self.outcome.marks.record_limit(&format!("{GATEWAY_PREFIX}{name}"));
         }
         if self.gateway(id).is_active() {
             self.wake_gateway(id);

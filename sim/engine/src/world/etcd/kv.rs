@@ -8,11 +8,15 @@
 //!   in order.
 
 use super::{
-    calls::{Context, Failure, Method, Verdict, brief},
+    calls::{Context, Failure, Method, TOO_LARGE, Verdict, brief},
     ensure,
     model::{Execution, entry_of},
 };
-use crate::{coverage::Mark, subject::Random, world::World};
+use crate::{
+    coverage::{Mark, sometimes},
+    subject::Random,
+    world::World,
+};
 use bytes::Bytes;
 use iosdb_gateway::messages::{
     etcdserverpb::{
@@ -30,6 +34,7 @@ use std::rc::Rc;
 const KEY_COUNT: u64 = 5;
 const COMPACTED: &str = "required revision has been compacted";
 const FUTURE_REVISION: &str = "required revision is a future revision";
+const REPLY_TOO_LONG: &str = "set a limit to read fewer keys at once";
 
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
@@ -247,9 +252,16 @@ impl World {
         }
     }
 
-    fn check_kv_reply(&self, context: &Context, request: &Request, revision: i64, response: &Response) -> Verdict {
+    fn check_kv_reply(&mut self, context: &Context, request: &Request, revision: i64, response: &Response) -> Verdict {
         let (mut has_written, is_linearizable) = (false, !is_serializable(request));
         for pair in executed_leaves(request, response) {
+            if let (Request::RequestRange(RangeRequest { limit: 0, .. }), Response::ResponseRange(range)) = pair {
+                sometimes!(
+                    self.outcome,
+                    EtcdRangePaged,
+                    range.kvs.len() > self.scenario.cluster.store_limits.range_keys
+                );
+            }
             match pair {
                 (Request::RequestRange(RangeRequest { revision: at @ 1.., .. }), _) => {
                     ensure!(*at <= revision, "a read of revision {at} succeeds at revision {revision}");
@@ -292,8 +304,11 @@ impl World {
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
         let read_revision = |requested| if requested > 0 { requested } else { oldest_allowed };
+        let is_too_large = matches!(failure, Failure::Refused(text) if text == TOO_LARGE);
+        ensure!(!is_too_large || !matches!(request, Request::RequestRange(_)), "a range is not read in pages");
         for leaf in leaves(request) {
             match leaf {
+                Request::RequestRange(_) if failure.is(REPLY_TOO_LONG) && self.limits_etcd_replies() => return Ok(()),
                 // Even a read of the current revision can hit a compaction: the gateway reads a range in pages, all at
                 // the revision of the first page.
                 Request::RequestRange(range)

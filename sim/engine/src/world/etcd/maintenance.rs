@@ -55,6 +55,10 @@ impl World {
             8 => self.call_alarm(client),
             9 => self.call(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], accept),
             10 => self.call(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], |world, _, reply| {
+                // The gateway reads all pages at the revision of the first, which a compaction may pass meanwhile.
+                if reply.as_ref().is_err_and(|failure| failure.is("compacted")) && world.etcd.compacted > 0 {
+                    return Ok(());
+                }
                 let HashResponse { header, hash } = or_check_failure!(reply);
                 world.check_hash(revision_of(header)?, hash)
             }),

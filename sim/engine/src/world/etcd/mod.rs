@@ -220,6 +220,11 @@ impl World {
         self.model_check.model.state().revision.0.cast_signed()
     }
 
+    /// Whether the gateways' limit on the length of a reply is lowered. No simulated reply reaches the default.
+    fn limits_etcd_replies(&self) -> bool {
+        self.scenario.cluster.gateway_limits.reply_bytes_max < iosdb_gateway::Limits::default().reply_bytes_max
+    }
+
     fn etcd_client(&mut self, client: u8) -> &mut calls::EtcdClient {
         &mut self.etcd.clients[usize::from(client)]
     }

@@ -255,11 +255,12 @@ impl World {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Checks that the watch was ended by its client or by a compaction. After a compaction, the client watches again
-    /// from the oldest remaining revision.
+    /// Checks that the watch was ended by its client, by a compaction, or by the limit on replies. After a compaction, the
+    /// client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
-            ensure!(watch.is_canceled, "a watch ends without a cause: {:?}", response.cancel_reason);
+            let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("without prev_kv");
+            ensure!(watch.is_canceled || is_too_long, "a watch ends without a cause: {:?}", response.cancel_reason);
             self.outcome.marks.insert(Mark::EtcdWatchCanceled);
             return Ok(());
         }
