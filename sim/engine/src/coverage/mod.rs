@@ -167,6 +167,10 @@ marks! {
     EtcdReadCompacted = "etcd_read_compacted",
     /// An etcd client gets a range that its gateway has read in several pages.
     EtcdRangePaged = "etcd_range_paged",
+    /// An etcd call is refused for lack of space, in a run with a quota and without alarms.
+    EtcdAboveQuota = "etcd_above_quota",
+    /// An etcd call is refused because an etcd client has raised the alarm `CORRUPT`.
+    EtcdCorruptAlarm = "etcd_corrupt_alarm",
     /// The lease of an etcd client ends while the client waits for a lock or for leadership.
     EtcdWaiterExpired = "etcd_waiter_expired",
 }

@@ -1,4 +1,5 @@
-//! Draws the clients that send random requests to the store. Also draws alarms and a quota for them to run into.
+//! Draws the clients that send random requests to the store. Also draws alarms and a quota, for those
+//! clients or for etcd clients to run into.
 
 use super::Draw;
 use crate::scenario::Scenario;
@@ -6,11 +7,17 @@ use crate::scenario::Scenario;
 /// In some seeds, replaces the bank clients with random clients, so no seed has both kinds. A seed with etcd clients
 /// gets no random clients, because the checks of etcd calls assume that no other client writes the keys of those calls.
 pub(super) fn random_requests(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenario) {
-    if workload.etcd.clients > 0 || draw.one_in(3) {
+    if workload.etcd.clients > 0 {
+        // Bank clients expect no refusals, and only random calls raise alarms and delete keys.
+        if workload.bank_clients > 0 || workload.etcd.calls == 0 {
+            return;
+        }
+    } else if draw.one_in(3) {
         return;
+    } else {
+        (workload.random_clients, workload.bank_clients) = (draw.range(1, 4) as u8, 0);
+        workload.watches = workload.watches.max(draw.range(0, 2) as u8);
     }
-    (workload.random_clients, workload.bank_clients) = (draw.range(1, 4) as u8, 0);
-    workload.watches = workload.watches.max(draw.range(0, 2) as u8);
     // No alarms if there are lockers: during an alarm a locker is refused its lease, so its claim would fail.
     workload.alarms = workload.lockers == 0 && draw.one_in(6);
     if draw.one_in(8) {

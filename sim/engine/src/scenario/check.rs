@@ -108,8 +108,8 @@ fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     })?;
     require(scenario.cluster.gateway_limits.output_bytes_max >= 1, || "gateway_output_bytes_max is 0".into())?;
     require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())?;
-    require(etcd.clients == 0 || scenario.workload.random_clients == 0 && !scenario.may_refuse_puts(), || {
-        "etcd_clients cannot be combined with random_clients, alarms or quota_bytes".into()
+    require(etcd.clients == 0 || scenario.workload.random_clients == 0, || {
+        "etcd_clients cannot be combined with random_clients".into()
     })?;
     require(etcd.unrecorded_calls() == 0 || scenario.cluster.keeps_whole_history(), || {
         "etcd_calls and etcd_lease_calls need the whole history: leave history_bytes out".into()

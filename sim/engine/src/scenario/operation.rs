@@ -184,7 +184,7 @@ pub struct Workload {
     pub bank_clients: u8,
     /// The number of clients that send random requests with every operation of the store.
     pub random_clients: u8,
-    /// Whether random requests raise and clear alarms.
+    /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     pub etcd: EtcdWorkload,
 }

@@ -250,7 +250,7 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("workload ops=9 lockers=1 alarms=on", "line 2: an alarm would make the lockers fail");
     refused(
         "workload ops=9 etcd_clients=1 random_clients=1",
-        "line 2: etcd_clients cannot be combined with random_clients, alarms or quota_bytes",
+        "line 2: etcd_clients cannot be combined with random_clients",
     );
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas are above 100% together");
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");

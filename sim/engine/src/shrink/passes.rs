@@ -295,10 +295,8 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
-        // etcd clients cannot be combined with a quota or alarms. `calls` and `lease_calls` need the whole history.
-        if scenario.may_refuse_puts() {
-            scenario.workload.etcd = Default::default();
-        } else if !scenario.cluster.keeps_whole_history() {
+        // `calls` and `lease_calls` of etcd clients need the whole history.
+        if !scenario.cluster.keeps_whole_history() {
             (scenario.workload.etcd.calls, scenario.workload.etcd.lease_calls) = (0, 0);
         }
         if scenario.cluster.lease.is_some() {

@@ -62,7 +62,7 @@ pub struct State {
     leases: BTreeMap<LeaseId, Lease>,
     /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
     next_lease_id: Option<u64>,
-    alarms: BTreeSet<Alarm>,
+    pub alarms: BTreeSet<Alarm>,
 }
 
 #[derive(Clone, Debug)]

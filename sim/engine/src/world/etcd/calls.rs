@@ -28,14 +28,16 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
 const CALL_ENDED: &str = "the call has ended";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const CORRUPT: &str = "etcdserver: corrupt cluster";
 /// The errors which guarantee that a write never takes effect. Any call may fail with one of them.
 const REFUSALS: [&str; 6] = [
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: rpc not supported for learner",
-    "etcdserver: mvcc: database space exceeded",
+    NO_SPACE,
     TOO_LARGE,
-    "etcdserver: corrupt cluster",
+    CORRUPT,
 ];
 
 /// The result of a check: the text of the violation, if there is one.
@@ -165,6 +167,11 @@ impl EtcdClient {
             Transport::Grpc(stream) if call.method.path == path => Some(stream),
             _ => None,
         })
+    }
+
+    /// A number that no other call in the run uses. It is greater than the id of every member.
+    pub fn unique_number(&self, client: u8) -> u64 {
+        (u64::from(self.call_count) + 1) << 8 | u64::from(client)
     }
 
     /// A value that no other call in the run uses.
@@ -378,6 +385,11 @@ impl World {
             self.outcome.checks.count(oracle);
             self.outcome.marks.record_method(context.path);
             self.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
+        }
+        if let Err(Failure::Refused(text)) = &reply {
+            let has_only_quota = self.scenario.may_refuse_puts() && !self.scenario.workload.alarms;
+            sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && text == NO_SPACE);
+            sometimes!(self.outcome, EtcdCorruptAlarm, text == CORRUPT);
         }
         let header_verdict = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(&context, bytes));
         if let Err(why) = header_verdict.and_then(|()| check(self, &context, reply)) {

@@ -11,9 +11,9 @@ use super::{
 };
 use crate::{subject::Random, world::World};
 use iosdb_gateway::messages::etcdserverpb::{
-    AlarmRequest, AlarmResponse, HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest,
-    MemberListResponse, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
-    SnapshotResponse, StatusResponse,
+    HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, SnapshotResponse,
+    StatusResponse,
 };
 use prost::Message;
 use std::{cell::Cell, fmt::Debug};
@@ -52,7 +52,7 @@ impl World {
             5 => self.call_move_leader(client, random),
             6 => self.call_status(client),
             7 => self.call_snapshot(client),
-            8 => self.call_alarm(client),
+            8 => self.list_alarms(client),
             9 => self.call(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], accept),
             10 => self.call(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], |world, _, reply| {
                 // The gateway reads all pages at the revision of the first, which a compaction may pass meanwhile.
@@ -111,14 +111,6 @@ impl World {
             let is_valid_leader = status.leader <= u64::from(world.scenario.cluster.nodes);
             ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
             Ok(())
-        });
-    }
-
-    fn call_alarm(&mut self, client: u8) {
-        let method = Method::unary("/etcdserverpb.Maintenance/Alarm");
-        self.call(client, method, &[AlarmRequest::default()], |_, _, reply| {
-            let AlarmResponse { header, .. } = or_check_failure!(reply);
-            revision_of(header).map(drop)
         });
     }
 

@@ -15,8 +15,9 @@
 //! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
 //! | [`model`] | the store at every revision, and the meaning of etcd's requests |
 //! | [`operations`] | workload operations, sent as etcd calls |
-//! | [`kv`], [`watches`], [`leases`], [`maintenance`] | random calls to each service, and their checks |
+//! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service, and their checks |
 
+mod alarms;
 mod calls;
 mod connections;
 mod gateways;
@@ -37,8 +38,8 @@ use super::{
     trace_event::MessageId,
 };
 use crate::{choice::Stream, outcome::Counter, subject::Random};
-use iosdb_core::{NodeId, Span, Time};
-use std::collections::BTreeMap;
+use iosdb_core::{NodeId, Span, Time, message::Alarm};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The additional time that etcd clients get in the liveness phase. The gateway's timeouts do not depend on the
 /// scenario. A call can take 7 s to fail if it uses a session or a leader from before the cluster healed. The call's
@@ -64,6 +65,8 @@ pub(super) struct Etcd {
     leases: BTreeMap<i64, leases::Lease>,
     /// The first hash that was reported for each revision.
     hashes: BTreeMap<i64, u32>,
+    /// The alarms for which a client has sent a deactivation.
+    deactivated_alarms: BTreeSet<Alarm>,
 }
 
 /// A scheduled event of a gateway, an etcd client, or a connection between them.
@@ -174,6 +177,7 @@ impl World {
     fn take_etcd_action(&mut self, client: u8, activity: Activity, number: u32) {
         let random = &mut Random::new(self.choose, client, (activity as u32) << 24 | number);
         match activity {
+            Activity::Calls if self.scenario.workload.alarms && random.one_in(4) => self.use_alarms(client, random),
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),

@@ -1,0 +1,80 @@
+//! Random calls of the method `Maintenance/Alarm`, and their checks. The oracle `model` checks which writes an alarm
+//! refuses.
+//!
+//! Each activation names a new member id, and a client deactivates only an alarm that is active. So an alarm is active
+//! during at most one interval of the log.
+
+use super::{
+    calls::{Method, brief},
+    ensure,
+    kv::revision_of,
+    or_check_failure,
+};
+use crate::{subject::Random, world::World};
+use iosdb_core::message::{Alarm, AlarmKind};
+use iosdb_gateway::messages::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction,
+};
+use std::collections::BTreeSet;
+
+const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+
+fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
+    let kind = match kind {
+        AlarmKind::NoSpace => AlarmType::Nospace,
+        AlarmKind::Corrupt => AlarmType::Corrupt,
+    };
+    AlarmMember { member_id: member, alarm: kind.into() }
+}
+
+impl World {
+    /// The alarms in the latest state that any member has executed.
+    fn active_alarms(&self) -> &BTreeSet<Alarm> {
+        &self.model_check.model.state().alarms
+    }
+
+    pub(super) fn use_alarms(&mut self, client: u8, random: &mut Random) {
+        match self.active_alarms().first().copied() {
+            Some(_) if random.one_in(3) => self.list_alarms(client),
+            Some(alarm) => {
+                self.etcd.deactivated_alarms.insert(alarm);
+                self.change_alarm(client, alarm, AlarmAction::Deactivate);
+            }
+            None => {
+                let kind = *random.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
+                let member = self.etcd_client(client).unique_number(client);
+                self.change_alarm(client, Alarm { member, kind }, AlarmAction::Activate);
+            }
+        }
+    }
+
+    fn change_alarm(&mut self, client: u8, alarm: Alarm, action: AlarmAction) {
+        let message = message_of(alarm);
+        let request = AlarmRequest { action: action.into(), member_id: message.member_id, alarm: message.alarm };
+        self.call(client, Method::unary(ALARM), &[request], move |world, _, reply| {
+            let AlarmResponse { alarms, .. } = or_check_failure!(reply);
+            let is_active = world.active_alarms().contains(&alarm);
+            if action == AlarmAction::Deactivate {
+                ensure!(!is_active, "{alarm:?} is active after its deactivation");
+            } else {
+                ensure!(is_active || world.etcd.deactivated_alarms.contains(&alarm), "{alarm:?} is not active");
+                ensure!(alarms == [message], "the activation of {alarm:?} returns {}", brief(&alarms));
+            }
+            Ok(())
+        });
+    }
+
+    /// The list must have each alarm that is active throughout the call, because the member executes a write first. A
+    /// member with a full disk skips that write, and reports `NOSPACE` for itself.
+    pub(super) fn list_alarms(&mut self, client: u8) {
+        let active_before = self.active_alarms().clone();
+        self.call(client, Method::unary(ALARM), &[AlarmRequest::default()], move |world, context, reply| {
+            let AlarmResponse { header, alarms } = or_check_failure!(reply);
+            let is_listed = |alarm: &Alarm| alarms.contains(&message_of(*alarm));
+            let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
+            let is_complete = active_before.intersection(world.active_alarms()).all(is_listed);
+            ensure!(is_complete || may_be_full, "an active alarm is missing from {}", brief(&alarms));
+            revision_of(header).map(drop)
+        });
+    }
+}
