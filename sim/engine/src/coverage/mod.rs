@@ -171,6 +171,10 @@ marks! {
     EtcdAboveQuota = "etcd_above_quota",
     /// An etcd call is refused because an etcd client has raised the alarm `CORRUPT`.
     EtcdCorruptAlarm = "etcd_corrupt_alarm",
+    /// An etcd client has made a learner a voter.
+    EtcdMemberPromoted = "etcd_member_promoted",
+    /// An etcd client has removed a voter.
+    EtcdMemberRemoved = "etcd_member_removed",
     /// The lease of an etcd client ends while the client waits for a lock or for leadership.
     EtcdWaiterExpired = "etcd_waiter_expired",
 }

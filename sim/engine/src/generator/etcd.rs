@@ -23,5 +23,6 @@ pub(super) fn add_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &
         lease_calls,
         uses_json: draw.one_in(6),
         buffer_bytes: if draw.coin() { (draw.log_uniform(32, 1000) as u32).max(workload.value / 2) } else { 0 },
+        changes_members: !draw.one_in(4),
     };
 }

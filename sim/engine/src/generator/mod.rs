@@ -605,6 +605,7 @@ pub(super) mod tests {
         "etcd_watch_requests=",
         "etcd_lease_calls=",
         "etcd_json=on",
+        "etcd_members=on",
         "etcd_buffer=",
     ];
 

@@ -339,5 +339,6 @@ record! { Workload {
     "etcd_watch_requests" => etcd.watch_requests;
     "etcd_lease_calls" => etcd.lease_calls;
     "etcd_json" => etcd.uses_json;
+    "etcd_members" => etcd.changes_members;
     "etcd_buffer" => etcd.buffer_bytes;
 } }

@@ -8,12 +8,12 @@ use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
     choice::Stream,
     coverage::lowered::GATEWAY_PREFIX,
-    world::{World, client_driver::OPERATOR},
+    world::{Phase, World, client_driver::OPERATOR},
 };
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, NodeId, Time,
-    message::{Admin, Body, ClientResponse, Storage},
+    message::{Admin, Body, ClientResponse, Refusal, RequestKey, Storage},
     service::Service,
 };
 use iosdb_gateway::{Gateway, Limits, MemberStatus};
@@ -118,7 +118,8 @@ impl World {
         MemberStatus { status, oldest_revision: store.oldest(), usage: store.usage(), storage, unix_ns }
     }
 
-    /// Passes an input of the gateway to its node. The oracles see it like the input of any other client.
+    /// Passes an input of the gateway to its node. The oracles see it like the input of any other client. A change of
+    /// the members needs the consent of the fault budget, like a change that an operator requests.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {
@@ -127,7 +128,15 @@ impl World {
                 {
                     self.records[position].key = Some((session, sequence));
                 }
-                if matches!(request.body, Body::Admin(Admin::Transfer { .. })) {
+                if let Body::Admin(Admin::ChangeMembers { change, .. }) = &request.body {
+                    if self.phase != Phase::Safety || !self.admit_change(change) {
+                        let refusal = Refusal::NoChange("the fault budget does not admit it".into());
+                        let response = ClientResponse::Refused { request: RequestKey::Tag(request.tag), refusal };
+                        return self.respond_to_gateway(id, *connection, response);
+                    }
+                    self.requested_changes.record_request(change);
+                }
+                if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
                     self.waiters.on_operator_request();
                 }
                 self.outcome.marks.record_request(request);

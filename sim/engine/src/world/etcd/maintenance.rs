@@ -1,23 +1,26 @@
 //! Random calls of the services `Cluster`, `Maintenance`, `Auth` and `Health`, and their checks.
 //!
-//! Only a scenario's plan may change the membership, because the fault budget has to know each change in advance. So
-//! every membership change requested here names an unknown member, and must be refused.
+//! Only a scenario's plan changes the membership. So a random call for a change names an unknown member, and must be
+//! refused.
 
 use super::{
-    calls::{Context, Failure, Method, Verdict, brief},
+    calls::{Context, Failure, Method, Timeout, Verdict, brief},
     ensure,
     kv::revision_of,
     or_check_failure,
 };
-use crate::{subject::Random, world::World};
+use crate::{choice::Stream, coverage::Mark, subject::Random, world::World};
+use iosdb_core::{Epoch, NodeId, NodeSet, Span};
 use iosdb_gateway::messages::etcdserverpb::{
-    HashKvRequest, HashKvResponse, HashResponse, MemberAddRequest, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, SnapshotResponse,
-    StatusResponse,
+    HashKvRequest, HashKvResponse, HashResponse, Member, MemberAddRequest, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MoveLeaderRequest, SnapshotResponse, StatusResponse,
 };
 use prost::Message;
 use std::{cell::Cell, fmt::Debug};
 
+/// The timeout of a planned change, as in `etcdctl`.
+const CHANGE_TIMEOUT: Span = Span::secs(5);
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
 /// Methods that take an empty request. Only the header of their reply is checked.
@@ -77,6 +80,57 @@ impl World {
             Err(Failure::Error(text)) if text.contains("member not found") || text.contains("no new member") => Ok(()),
             Err(failure) => failure.check(),
         });
+    }
+
+    /// Lets the first etcd client promote or remove one of these members. Returns false if the operator has to request
+    /// the change instead.
+    pub(in crate::world) fn change_member_as_etcd_call(&mut self, add: NodeSet, remove: NodeSet) -> bool {
+        let is_able = self.scenario.workload.etcd.changes_members && !self.etcd.clients.is_empty();
+        let Some(node) = add.iter().chain(remove.iter()).next() else { return false };
+        if !is_able || self.clients[0].paused || !self.choose.chance(875_000, Stream::Etcd, &[self.now().0, 0]) {
+            return false;
+        }
+        let id = u64::from(node.0) + 1;
+        let method = |path| Method { timeout: Timeout::After(CHANGE_TIMEOUT), ..Method::unary(path) };
+        // A change may be refused with many different messages, so only its success is checked.
+        if add.contains(node) {
+            self.call(
+                0,
+                method("/etcdserverpb.Cluster/MemberPromote"),
+                &[MemberPromoteRequest { id }],
+                move |world, _, reply| {
+                    let Ok(MemberPromoteResponse { members, .. }) = reply else { return Ok(()) };
+                    world.outcome.marks.insert(Mark::EtcdMemberPromoted);
+                    world.check_changed_members(&members, node, true)
+                },
+            );
+        } else {
+            self.call(
+                0,
+                method("/etcdserverpb.Cluster/MemberRemove"),
+                &[MemberRemoveRequest { id }],
+                move |world, _, reply| {
+                    let Ok(MemberRemoveResponse { members, .. }) = reply else { return Ok(()) };
+                    world.outcome.marks.insert(Mark::EtcdMemberRemoved);
+                    world.check_changed_members(&members, node, false)
+                },
+            );
+        }
+        true
+    }
+
+    /// Checks that the reply to a change shows the change, and that its voters are the members of a chosen epoch.
+    fn check_changed_members(&mut self, members: &[Member], node: NodeId, is_voter: bool) -> Verdict {
+        let voters = members.iter().filter(|member| !member.is_learner);
+        let voters: Vec<NodeId> = voters.map(|member| NodeId((member.id - 1) as u8)).collect();
+        let epochs = self.ghost().epochs();
+        let has_voters = |epoch| epochs.range_of(Epoch(epoch)).is_ok_and(|it| it.draft.members == voters);
+        let is_chosen = (0..=epochs.last().0).any(has_voters);
+        ensure!(
+            is_chosen && voters.contains(&node) == is_voter,
+            "after the change of {node}, the voters are {voters:?}"
+        );
+        Ok(())
     }
 
     fn call_member_list(&mut self, client: u8, linearizable: bool) {

@@ -69,9 +69,14 @@ impl World {
         }
     }
 
+    /// Whether the fault budget admits a change. It admits an invalid change, which no member accepts.
+    pub(in crate::world) fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
+        Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
+    }
+
     /// Asks for a change, if the fault budget admits it.
     fn request_change(&mut self, node: NodeId, change: iosdb_core::Change, force: bool) {
-        if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
+        if !self.admit_change(&change) {
             return;
         }
         let tag = self.requested_changes.record_request(&change);

@@ -65,6 +65,9 @@ impl World {
             // a later step.
             remove.remove(roster.node);
         }
+        if self.change_member_as_etcd_call(add, remove) {
+            return;
+        }
         let needs_new_quorum_spec = roster.in_force.draft.quorum.describes_members() && wanted != members;
         let settings = needs_new_quorum_spec.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
         self.request_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
