@@ -61,6 +61,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use calls::REQUEST_TIMEOUT;
 pub use code::Code;
 pub use connection::Scope;
 pub use gateway::{Gateway, HttpRequest};

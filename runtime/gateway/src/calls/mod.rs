@@ -15,6 +15,7 @@ mod state;
 
 pub(crate) use call::Call;
 pub(crate) use inbox::CallEvent;
+pub use requests::REQUEST_TIMEOUT;
 pub(crate) use state::CallOutput;
 
 use crate::{

@@ -21,7 +21,7 @@ use iosdb_store::{Transaction, encode_list};
 use std::{future::poll_fn, pin::pin, task::Poll};
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
-const REQUEST_TIMEOUT: Span = Span::secs(7);
+pub const REQUEST_TIMEOUT: Span = Span::secs(7);
 
 fn empty_request() -> Bytes {
     encode_list(&[Transaction::default().operation()]).into()

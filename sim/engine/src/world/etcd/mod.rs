@@ -41,11 +41,6 @@ use crate::{choice::Stream, outcome::Counter, subject::Random};
 use iosdb_core::{NodeId, Span, Time, message::Alarm};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The additional time that etcd clients get in the liveness phase. The gateway's timeouts do not depend on the
-/// scenario. A call can take 7 s to fail if it uses a session or a leader from before the cluster healed. The call's
-/// retry can take as long again, because one more member crashes in that phase.
-const RECOVERY_TIME: Span = Span::secs(30);
-
 /// Whether this key is reserved for the etcd calls that are not recorded in the history.
 pub(super) fn is_etcd_key(key: &[u8]) -> bool {
     key.starts_with(b"etcd/")
@@ -202,8 +197,11 @@ impl World {
         }
     }
 
+    /// The additional time that etcd clients get in the liveness phase. A gateway's timeout does not depend on the
+    /// scenario. A call may wait for that timeout if it uses a session or a leader from before the cluster healed. The
+    /// call's retry may wait as long again, because one more member crashes in that phase.
     pub(super) fn etcd_recovery_time(&self) -> Span {
-        if self.etcd.clients.is_empty() { Span::ZERO } else { RECOVERY_TIME }
+        if self.etcd.clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
     }
 
     /// Describes a lagging watch, or a call that still waits for a lock. Returns `None` while the leader is not a
