@@ -411,9 +411,11 @@ impl Replica {
         let acceptance = match self.log.accept(view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
-            Err(diverged) if coordinator == self.me => return self.stop_on_divergence(diverged),
-            // A peer's proposal is not a commit, so it may contradict the log. In that case a later view has overtaken
-            // the peer, and this replica has fetched the batch that the later view committed.
+            Err(diverged) if coordinator == self.me && view.node == self.me => {
+                return self.stop_on_divergence(diverged);
+            }
+            // A peer's proposal is not a commit, so it may contradict the log, even if this replica is its delegate. In
+            // that case a later view has overtaken the peer, and this replica has fetched that view's committed batch.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {

@@ -1,8 +1,8 @@
 //! Forged messages, as a non-member, a faulty member or a damaged link may produce them.
 
 use iosdb_core::{
-    Digest, DiskNonce, Incarnation, Index, NodeId, View,
-    message::{LinkRefusal, PeerMessage, Promise},
+    Batch, Digest, DiskNonce, Incarnation, Index, NodeId, View,
+    message::{LinkRefusal, PeerMessage, Promise, SnapshotSeal},
 };
 
 /// The words of a message: its kind, a view, and `key=value` pairs.
@@ -46,6 +46,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let digest = Digest(words.number("digest"));
     let index = words.index("index");
     let view = words.view();
+    let seal = SnapshotSeal { index, state_hash: 0, block: 64, length: 128, checksum: 0 };
     Ok(match words.0.first().copied().unwrap_or("") {
         "PreVote" => PeerMessage::PreVote { view: view? },
         "PreVoteReply" => PeerMessage::PreVoteReply { view: view?, missing_leader: true, promised: words.promised() },
@@ -64,6 +65,14 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
         "Released" => PeerMessage::Released { view: view? },
         "Reject" => PeerMessage::Reject { view: view?, promised: words.promised() },
         "Accepted" => PeerMessage::Accepted { view: view?, index, digest, incarnation: nonce.0 },
+        "Delegate" => PeerMessage::Delegate { view: view?, index, batch: Batch::noop(), commit_index: Index::ZERO },
+        "Missing" => PeerMessage::Missing { view: view?, index, attempt: 0 },
+        "SnapshotAsk" => PeerMessage::SnapshotAsk { above: index },
+        "SnapshotOffer" => PeerMessage::SnapshotOffer { seal },
+        "SnapshotChunk" => {
+            let data = vec![0; words.number("bytes") as usize].into();
+            PeerMessage::SnapshotChunk { seal: Box::new(seal), number: words.number("number"), data }
+        }
         "Chosen" => PeerMessage::Chosen { view: view?, index, digest },
         "Heartbeat" => {
             PeerMessage::Heartbeat { view: view?, round: words.number("round"), commit_index: words.index("commit") }
