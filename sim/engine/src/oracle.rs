@@ -65,6 +65,7 @@ oracles! {
     /// last log index of a phase 1 quorum.
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
+    /// A closed session stays closed.
     Once = "once",
     /// Log time never decreases and never runs ahead of real time by more than the clocks' rate error.
     LogTime = "log-time",
@@ -96,6 +97,7 @@ oracles! {
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
     /// Load alone causes no election. Nor does it expire a session or lease while the owner keeps refreshing it.
+    /// With or without load, a member that hears its leader neither starts nor supports an election.
     Stability = "stability",
     /// Under steady overload, at least half of the bottleneck's capacity goes to writes that are executed in time.
     Goodput = "goodput",

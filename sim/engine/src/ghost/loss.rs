@@ -70,14 +70,13 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that `node` has not lost its state when it answers a read, in any mode.
-    pub(super) fn check_state_present(&mut self, node: NodeId) -> Result<(), Finding> {
+    /// Checks that `node` has not lost its state, because `action` requires that state.
+    pub(super) fn check_state_present(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {
-            Some(lost) if applied < *lost => Err((
-                Oracle::Read,
-                format!("{node} answers a read after {applied}; it has lost its state up to {lost}"),
-            )),
+            Some(lost) if applied < *lost => {
+                Err((oracle, format!("{node} {action} after {applied}; it has lost its state up to {lost}")))
+            }
             _ => Ok(()),
         }
     }

@@ -3,7 +3,7 @@
 use super::Finding;
 use crate::oracle::Oracle;
 use iosdb_core::{
-    ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View,
+    ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, SessionId, View,
     message::{ReadMode, Unknown},
 };
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub struct MemberModel {
     pub own_view_promised: View,
     /// The highest durable incarnation.
     pub incarnation: Incarnation,
+    /// Whether a durable identity has recorded the bootstrap of the cluster.
+    pub is_bootstrapped: bool,
     /// The index up to which a durable snapshot covers everything.
     pub snapshot: Index,
     /// The highest commit index in a durable record.
@@ -70,6 +72,10 @@ pub struct Volatile {
     pub executed: (Index, u32),
     /// The last view that the member led.
     pub last_led_view: Option<View>,
+    /// The commit index at which the member last began to serve as the leader.
+    pub window_opened_at: Index,
+    /// The unanswered requests that close a session, keyed by connection and tag.
+    pub closing_sessions: BTreeMap<(ConnectionId, u64), SessionId>,
     /// The event at which the member last relied on a lease.
     pub lease_used_at: Option<u64>,
     /// The member confirmed all reads from before this event as leader of an earlier view. The answers to these
@@ -154,6 +160,7 @@ impl MemberModel {
             promised_ever: View::ZERO,
             own_view_promised: View::ZERO,
             incarnation: Incarnation::default(),
+            is_bootstrapped: false,
             snapshot: Index::ZERO,
             recorded_commit_index: Index::ZERO,
             accepted: Index::ZERO,

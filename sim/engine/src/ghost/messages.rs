@@ -80,7 +80,10 @@ impl Ghost {
                     .map_or(Ok(()), |(_, commit_index)| self.check_commit_index(node, "Entries", *commit_index))
             }
             PeerMessage::Diverged { index, state_hash } => self.check_state_hash(node, "claims", *index, *state_hash),
-            PeerMessage::HeartbeatAck { view, checkpoint, .. } => {
+            PeerMessage::HeartbeatAck { view, checkpoint, incomplete_until, .. } => {
+                if *incomplete_until != Some(Index::ZERO) {
+                    self.check_state_present(node, Oracle::Leadership, "reports that it could lead")?;
+                }
                 self.check_heartbeat_ack(node, *view, checkpoint.as_deref().copied())
             }
             PeerMessage::HighWater { high, commit_index, view, .. } => {
@@ -187,6 +190,9 @@ impl Ghost {
 
     fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
         self.check_incarnation(node, hello.incarnation)?;
+        if hello.bootstrapped.is_some() && !self.member(node).is_bootstrapped {
+            return Err((Oracle::Promise, format!("{node} announces a bootstrap that is not durable")));
+        }
         let nonce = *self.member(node).nonce.get_or_insert(hello.nonce);
         if nonce != hello.nonce {
             return Err((
@@ -325,6 +331,14 @@ impl Ghost {
             ClientResponse::Read { tag, .. } => self.check_read(node, connection, *tag),
             ClientResponse::Refused { request: RequestKey::Tag(tag), .. } => {
                 self.member(node).volatile.refuse_read(connection, *tag);
+                self.member(node).volatile.closing_sessions.remove(&(connection, *tag));
+                Ok(())
+            }
+            ClientResponse::Done { tag } => {
+                let volatile = &mut self.members[usize::from(node.0)].volatile;
+                if let Some(session) = volatile.closing_sessions.remove(&(connection, *tag)) {
+                    self.closed_sessions.entry(session).or_insert(volatile.applied);
+                }
                 Ok(())
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
@@ -360,7 +374,7 @@ impl Ghost {
     /// Checks the answer to a read. It must be valid for one of the modes in which the read was requested.
     fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
-        self.check_state_present(node)?;
+        self.check_state_present(node, Oracle::Read, "answers a read")?;
         let mut last_failure = None;
         for read in self.member(node).volatile.pending_reads(connection, tag) {
             let result = match read.mode {
@@ -479,6 +493,11 @@ impl Ghost {
         let Some(view) = self.member(node).volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
         };
+        // The leader's recovered range may hold writes that another leader has answered before the read arrived.
+        let opened_at = self.member(node).volatile.window_opened_at;
+        if index < opened_at {
+            return Err((Oracle::Read, format!("{node} sends {to} read index {index}; {view} began at {opened_at}")));
+        }
         let leased_at = self.members[usize::from(node.0)].volatile.lease_used_at;
         let Some(event) = self.last_quorum_ack(node, view)?.max(leased_at) else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without a quorum of followers")));

@@ -93,6 +93,8 @@ pub struct Ghost {
     /// For each view that had a leader: the incarnation of that leader.
     leader_incarnations: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
+    /// For each session whose client was told that it is closed: the index of a batch that closes it.
+    closed_sessions: BTreeMap<SessionId, Index>,
     /// The first durable snapshot of each index.
     snapshot_seals: BTreeMap<Index, SnapshotSeal>,
     /// The highest index executed anywhere.
@@ -126,6 +128,7 @@ impl Ghost {
             answered_changes: BTreeSet::new(),
             leader_incarnations: BTreeMap::new(),
             effects: BTreeMap::new(),
+            closed_sessions: BTreeMap::new(),
             snapshot_seals: BTreeMap::new(),
             highest_executed: Index::ZERO,
             stamps: Stamps::default(),
@@ -319,6 +322,7 @@ impl Ghost {
             Fact::Identity(ref identity) => {
                 let result = self.check_epoch_entry(node, identity);
                 self.member(node).record_identity(identity.promised, identity.incarnation);
+                self.member(node).is_bootstrapped |= identity.bootstrapped.is_some();
                 result
             }
             Fact::Accepted { view, index, digest } => self.check_acceptance(node, view, index, digest),
@@ -396,6 +400,10 @@ impl Ghost {
         let (tag, mode) = match &request.body {
             Body::Admin(Admin::ChangeMembers { change, .. }) => {
                 return self.log.epochs_mut().on_change_requested(change);
+            }
+            Body::Close { session } => {
+                self.member(node).volatile.closing_sessions.insert((connection, request.tag), *session);
+                return;
             }
             Body::Read { mode, .. } => (request.tag, *mode),
             _ => return,

@@ -8,6 +8,7 @@ impl Ghost {
     pub(super) fn check_note(&mut self, now: Time, node: NodeId, note: &Note) -> Result<(), Finding> {
         match *note {
             Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
+            Note::PreVoteStarted { .. } => self.check_eligible(node),
             Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
                 self.record_confirmed_reads(node)?;
@@ -17,6 +18,7 @@ impl Ghost {
             }
             Note::WindowOpened { view, commit_index } => {
                 self.check_leader(node, view, "opens the window of")?;
+                self.member(node).volatile.window_opened_at = commit_index;
                 self.begin_log_time_checks(view, commit_index);
                 self.check_commit_index(node, "WindowOpened", commit_index)
             }
@@ -56,7 +58,10 @@ impl Ghost {
             }
             Note::Whole => self.check_log_repaired(node),
             Note::SnapshotLost { index } => self.on_snapshot_lost(node, index),
-            Note::Expired { session } => self.stamps.record_expiry(node, session),
+            Note::Expired { session } => {
+                self.check_not_closed(node, session)?;
+                self.stamps.record_expiry(node, session)
+            }
             Note::LeaseRead { .. } => self.check_lease_read(node),
             Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
             Note::Executed { index, position, session, sequence } => {
@@ -81,8 +86,27 @@ impl Ghost {
         self.member(node).open(promised, incarnation, event_number)
     }
 
+    /// Checks that a member that starts an election could serve as the leader.
+    fn check_eligible(&mut self, node: NodeId) -> Result<(), Finding> {
+        self.checks.count(Oracle::Leadership);
+        if !self.member(node).is_bootstrapped || !self.is_voter(node, self.promised(node).epoch())? {
+            return Err((Oracle::Leadership, format!("{node} starts an election without having a vote")));
+        }
+        self.check_state_present(node, Oracle::Leadership, "starts an election")
+    }
+
+    /// Checks a session that `node` finds in its table while it executes its next batch.
+    fn check_not_closed(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
+        let applied = self.member(node).volatile.applied;
+        match self.closed_sessions.get(&session).filter(|closed_at| **closed_at <= applied) {
+            None => Ok(()),
+            Some(index) => Err((Oracle::Once, format!("{node} still has {session}, which was closed at {index}"))),
+        }
+    }
+
     fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {
         self.checks.count(Oracle::Once);
+        self.check_not_closed(node, session)?;
         match self.effects.get(&(session, sequence)) {
             Some(_) => Ok(()),
             None => Err((
@@ -107,6 +131,7 @@ impl Ghost {
     fn check_executed(&mut self, node: NodeId, request: ExecutedRequest) -> Result<(), Finding> {
         self.checks.count(Oracle::Once);
         let ExecutedRequest { index, position, session, sequence } = request;
+        self.check_not_closed(node, session)?;
         self.member(node).execute(index, position)?;
         let effect = Effect { index, position, revision: None, reply_hash: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {

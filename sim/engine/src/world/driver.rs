@@ -223,8 +223,13 @@ impl World {
         if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
             node.step(local_time, time_of_day, &mut outputs);
         }
+        let options = &self.scenario.cluster.options;
+        process.leader_contact.on_input(local_time, options, node, &input);
         node.step(local_time, callers::set_caller(input), &mut outputs);
         let origin = node.origin();
+        if let Err(problem) = process.leader_contact.check(local_time, options, &outputs) {
+            self.report_violation(Oracle::Stability, format!("{id} {problem}"));
+        }
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
         self.end_model_step(id, step_start, &outputs);

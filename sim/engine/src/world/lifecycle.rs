@@ -89,7 +89,7 @@ impl World {
         (process.node, process.deadline) = (None, None);
         process.paused = false;
         process.deferred.clear();
-        process.leading = None;
+        (process.leading, process.leader_contact) = Default::default();
         process.links.fill(None);
         process.restart_after_disk_error = None;
         process.restart_after_stop = None;

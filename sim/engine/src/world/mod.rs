@@ -32,6 +32,7 @@
 //! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait on clogged links |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
 //! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
+//! | `leader_contact` | the check that no member starts or supports an election while it hears its leader |
 //! | `calm` | measured failovers and a long time without faults, at the end of the liveness phase |
 //! | `abstraction` | the cluster's state, abstracted from names and numbers |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
@@ -68,6 +69,7 @@ mod bootstrap;
 mod frames;
 mod history_check;
 pub mod scheduled;
+mod leader_contact;
 mod lifecycle;
 mod limits;
 mod liveness;

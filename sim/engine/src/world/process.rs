@@ -4,6 +4,7 @@ use super::{
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
+    leader_contact::LeaderContact,
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
 };
@@ -33,6 +34,7 @@ pub struct Process {
     pub deferred: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
     pub leading: Option<View>,
+    pub leader_contact: LeaderContact,
     /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
     /// When the member last handed over its leadership.
@@ -98,6 +100,7 @@ impl Process {
             paused: false,
             deferred: Vec::new(),
             leading: None,
+            leader_contact: LeaderContact::default(),
             handed_over_at: None,
             links: vec![None; peers],
             deadline: None,

@@ -264,6 +264,15 @@ fn detects_unconfirmed_read_index() {
 }
 
 #[test]
+fn detects_read_index_below_the_recovered_range() {
+    let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
+    test.chooses(1, 1);
+    test.note(N0, Note::WindowOpened { view, commit_index: Index(1) });
+    test.sends(N0, PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index: Some(Index::ZERO) });
+    test.assert_violation(Oracle::Read, "1.n0 began at 1");
+}
+
+#[test]
 fn detects_quorum_read_without_quorum_or_with_stale_state() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Participant, payload: "".into() });
@@ -485,6 +494,20 @@ fn detects_early_session_expiry() {
         test.applies(N0, 3, 3, Span::millis(log_time), 0);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::LogTime, "expires on n0 after") }
     }
+}
+
+#[test]
+fn detects_session_that_outlives_its_close() {
+    let mut test = Fixture::with_leader(N0, N1, 1);
+    test.ghost.on_request(N0, ConnectionId(1), &ClientRequest::new(5, Body::Close { session: SESSION }));
+    test.chooses(1, 1);
+    test.applies(N0, 1, 1, Span::ZERO, 0);
+    test.ghost.on_reply(test.now, N0, ConnectionId(1), &ClientResponse::Done { tag: 5 });
+    // n1 has not reached the close yet.
+    test.executes(N1, 1, 0, 1);
+    test.assert_ok();
+    test.note(N0, Note::Expired { session: SESSION });
+    test.assert_violation(Oracle::Once, "which was closed at 1");
 }
 
 #[test]

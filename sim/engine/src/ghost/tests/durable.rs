@@ -355,3 +355,27 @@ fn detects_read_after_snapshot_loss() {
         }
     }
 }
+
+#[test]
+fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
+    let view = view(2, N1);
+    let ack = |incomplete_until| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until, checkpoint: None };
+    let mut test = Fixture::new(QuorumSpec::Majority);
+    test.note(N1, Note::PreVoteStarted { view });
+    test.assert_violation(Oracle::Leadership, "without having a vote");
+    for starts_election in [false, true] {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        let bootstrapped = Some((iosdb_core::ClusterId(1), Vec::new()));
+        test.durable(N1, Fact::Identity(Identity { bootstrapped, ..identity(N1, view, 1) }));
+        test.note(N1, Note::PreVoteStarted { view });
+        test.note(N1, Note::SnapshotLost { index: Index(1) });
+        test.sends(N1, ack(Some(Index::ZERO)));
+        test.assert_ok();
+        if starts_election {
+            test.note(N1, Note::PreVoteStarted { view })
+        } else {
+            test.sends(N1, ack(None))
+        }
+        test.assert_violation(Oracle::Leadership, "it has lost its state");
+    }
+}

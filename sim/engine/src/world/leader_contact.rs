@@ -1,0 +1,84 @@
+//! Checks that a member which hears its leader neither starts nor supports an election.
+//!
+//! A member that breaks this rule deposes healthy leaders. The cluster recovers each time, so no other oracle notices.
+//! After a member has acknowledged a heartbeat, it must wait for one of these before it counts the leader as missing:
+//! - an election timeout;
+//! - the reconnect timeout, after its link to the leader broke;
+//! - three heartbeats, if a client suggests an election.
+//!
+//! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
+//! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may also support
+//! an election because its leader commits nothing.
+
+use crate::subject::AnyService;
+use iosdb_core::{Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
+
+/// What a member has last heard from its leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderContact {
+    /// The heartbeat that the member processes in its current step.
+    arriving: Option<Heartbeat>,
+    /// The latest heartbeat that the member has acknowledged without waiting for its disk.
+    acknowledged: Option<Heartbeat>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Heartbeat {
+    leader: NodeId,
+    arrived_at: Time,
+    /// The earliest time at which the member may count the leader as missing.
+    missing_at: Time,
+    has_uncommitted_batch: bool,
+}
+
+impl LeaderContact {
+    /// Called before a step of `node`. `now` is the time on its clock.
+    #[inline]
+    pub(super) fn on_input(&mut self, now: Time, options: &Options, node: &Node<AnyService>, input: &Input) {
+        self.arriving = None;
+        match *input {
+            Input::Peer { from: leader, message: PeerMessage::Heartbeat { .. } } => {
+                let (status, missing_at) = (node.status(), now + options.election_timeout);
+                let has_uncommitted_batch = status.last > status.commit_index;
+                self.arriving = Some(Heartbeat { leader, arrived_at: now, missing_at, has_uncommitted_batch });
+            }
+            Input::Link { peer, up: false } => {
+                if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
+                    let reconnect_timeout = options.heartbeat.times(2).max(Span(options.election_timeout.0 / 4));
+                    last.missing_at = last.missing_at.min(now + reconnect_timeout);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Called after the step. The error describes an election that comes too early.
+    #[inline]
+    pub(super) fn check(&mut self, now: Time, options: &Options, outputs: &[Output]) -> Result<(), String> {
+        for output in outputs {
+            let (last, action) = match output {
+                Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {
+                    self.acknowledged = self.arriving.or(self.acknowledged);
+                    continue;
+                }
+                Output::Note(Note::Promised { .. }) => {
+                    self.acknowledged = None;
+                    continue;
+                }
+                Output::Note(Note::Suggested { heeded: true }) => {
+                    self.acknowledged.take_if(|last| now.since(last.arrived_at) >= options.heartbeat.times(3));
+                    continue;
+                }
+                Output::Note(Note::PreVoteStarted { .. }) => (self.acknowledged.take(), "starts"),
+                Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
+                    (self.acknowledged.filter(|last| !last.has_uncommitted_batch), "supports")
+                }
+                _ => continue,
+            };
+            if let Some(Heartbeat { leader, arrived_at, .. }) = last.filter(|last| now < last.missing_at) {
+                return Err(format!("{action} an election {} after a heartbeat of {leader}", now.since(arrived_at)));
+            }
+        }
+        Ok(())
+    }
+}
