@@ -84,7 +84,7 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1)]);
     harness.now = harness.now + options.seal_delay_under_load();
-    let large = batch(5, 5000);
+    let large = (4000..).map(|length| batch(5, length)).find(|batch| batch.bytes().len() == 4096).unwrap();
     harness.append(Record::Accepted { view: view(1), index: Index(2), batch: large.clone() });
     harness.append(commit_index(1));
     harness.append(Record::Committed { index: Index(3), batch: batch(6, 7) });
@@ -96,7 +96,7 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
         facts(*file, writes),
         [
             Fact::Slot { ordinal: 0, view: view(1), index: Index(1), digest: batch(1001, 8).digest() },
-            Fact::Accepted { view: view(1), index: Index(2), digest: batch(5, 5000).digest() },
+            Fact::Accepted { view: view(1), index: Index(2), digest: large.digest() },
             Fact::CommitIndex { index: Index(1) },
             Fact::Committed { index: Index(3), digest: batch(6, 7).digest() },
         ]

@@ -84,9 +84,11 @@ fn records_wait_for_a_segment_until_disk_has_space() {
         harness.fail(DiskError::Full).unwrap();
         assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(full_since)));
     }
+    assert_eq!(harness.journal.full_since(), Some(full_since));
     harness.wake();
     harness.settle();
-    assert!(harness.journal.covers(ticket) && harness.journal.waiting_since().is_none());
+    assert!(harness.journal.covers(ticket));
+    assert_eq!((harness.journal.waiting_since(), harness.journal.full_since()), (None, None));
     let harness = harness.reopen(&options(8, 64 << 10));
     assert_eq!(harness.recovered.entries.last().map(|entry| entry.index), Some(Index(19)));
 }

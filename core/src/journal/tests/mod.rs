@@ -8,6 +8,7 @@ mod recovered_state;
 mod opening;
 mod corruption;
 mod rounds;
+mod reading;
 mod recovery_table;
 
 use super::{Journal, JournalError, Record, Recovered, format, record::footprint};

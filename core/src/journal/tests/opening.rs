@@ -2,10 +2,15 @@
 //! messages.
 
 use super::{
-    super::{block::BLOCK_BYTES, damaged_slots, identity_of},
+    super::{
+        UnsealedDisk, block::BLOCK_BYTES, damaged_slots, identity::StoredIdentity, identity_of, is_unfinished, seal,
+    },
     *,
 };
-use crate::ids::{ClusterId, OpId};
+use crate::{
+    ids::{ClusterId, Epoch, Incarnation, OpId},
+    message::SnapshotSeal,
+};
 use alloc::string::{String, ToString};
 use expect_test::{Expect, expect};
 
@@ -155,6 +160,68 @@ fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() 
     assert!(reported_after_damaging(&[]).is_empty());
     assert_eq!((reported_after_damaging(&[0]), reported_after_damaging(&[4, 5])), (vec![], vec![]));
     assert_eq!(reported_after_damaging(&[1, 5]), [1, 5]);
+}
+
+#[test]
+fn identity_with_impossible_values_is_unreadable() {
+    const HUGE: u64 = u64::MAX / 2;
+    const SEAL: SnapshotSeal = SnapshotSeal { index: Index(1), state_hash: 0, block: 64, length: 1, checksum: 0 };
+    let is_readable = |change: fn(&mut StoredIdentity)| {
+        let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
+        change(&mut harness.journal.identity.stored);
+        harness.journal.identity.record_change();
+        harness.settle();
+        identity_of(&harness.disk.files[&FileId::Identity]).is_some()
+    };
+    assert!(is_readable(|stored| (stored.newest_segment, stored.snapshot) = (HUGE - 1, Some(SEAL))));
+    assert!(!is_readable(|stored| stored.newest_segment = HUGE));
+    assert!(!is_readable(|stored| stored.oldest_segment = 0));
+    assert!(!is_readable(|stored| stored.oldest_segment = stored.newest_segment + 1));
+    assert!(!is_readable(|stored| stored.identity.incarnation = Incarnation(HUGE)));
+    assert!(!is_readable(|stored| stored.identity.promised = View::first_of(Epoch(1))));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { index: Index(HUGE), ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { length: HUGE, ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { block: 0, ..SEAL })));
+}
+
+/// An unfinished directory is formatted again, so a damaged identity must never count as unfinished.
+#[test]
+fn only_a_blank_or_truncated_identity_is_unfinished() {
+    let image = Disk::formatted().files[&FileId::Identity].to_vec();
+    for length in [0, 2, 100, BLOCK_BYTES] {
+        assert!(is_unfinished(&image[..length]) && is_unfinished(&vec![0; length]), "{length}");
+    }
+    assert!(!is_unfinished(&image) && !is_unfinished(&image[..2 * BLOCK_BYTES]), "two slots agree");
+    assert!(!is_unfinished(b"another file"));
+    let mut damaged = image;
+    damaged[BLOCK_BYTES..].fill(0);
+    assert!(!is_unfinished(&damaged), "the file has its full length");
+}
+
+#[test]
+fn a_sealed_disk_opens_only_for_recovery() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
+    let (mut disk, files) = (harness.disk.clone(), harness.disk.files());
+    let action = seal(&mut disk, Some(77)).unwrap().unwrap();
+    disk.perform(&action);
+    assert_eq!(open(&mut disk, &options).err(), Some(JournalError::Sealed));
+    assert_eq!(seal(&mut disk, Some(78)), Ok(None));
+    let mut unsealed = UnsealedDisk::new(&mut disk);
+    assert_eq!((unsealed.is_sealed(), unsealed.last_write_unix_ns(), unsealed.files()), (true, Some(77), files));
+    let recovered = Journal::open(NODE, configuration().genesis_hash(), options.clone(), &mut unsealed);
+    assert_eq!(recovered, open(&mut harness.disk, &options));
+
+    // A disk without a seal is read unchanged, even if it is damaged.
+    harness.disk.write(FileId::Identity, (SLOTS * BLOCK_BYTES) as u64, b"more");
+    let files = harness.disk.files();
+    let mut unsealed = UnsealedDisk::new(&mut harness.disk);
+    assert_eq!((unsealed.is_sealed(), unsealed.last_write_unix_ns(), unsealed.files()), (false, None, files));
+
+    harness.journal.retire();
+    harness.settle();
+    assert_eq!(seal(&mut harness.disk, None), Err(JournalError::Retired));
 }
 
 #[test]

@@ -302,7 +302,9 @@ fn corruption_after_repair_is_a_new_loss() {
         3: 1003 in 0.n0 committed
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&harness.reopen(&options).recovered));
+    .assert_eq(&describe(&harness.clone().reopen(&options).recovered));
+    harness.snapshot(2);
+    assert!(!harness.reopen(&options).recovered.loss, "indexes in a snapshot need no batch");
 }
 
 #[test]

@@ -82,7 +82,12 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
         None,
         "the commit index's own slot is written too, and then the journal is idle"
     );
-    assert_eq!(harness.reopen(&options).recovered.commit_index, Index(2));
+    assert_eq!(harness.clone().reopen(&options).recovered.commit_index, Index(2));
+
+    harness.now = harness.now + Span::secs(1);
+    harness.append(commit_index(3));
+    harness.settle();
+    assert_eq!(harness.journal.deadline(), Some(harness.now + options.seal_idle), "the idle time starts again");
 }
 
 #[test]
@@ -117,6 +122,17 @@ fn a_compacted_log_reuses_its_old_segments() {
         assert!(harness.segments_created <= 4, "{interval}: {} segments", harness.segments_created);
         assert!(harness.disk.files.len() <= 6, "{interval}: {:?}", harness.disk.files.keys());
     }
+}
+
+#[test]
+fn an_oversized_segment_is_removed_instead_of_reused() {
+    let options = options(4, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
+    harness.append_in_rounds((2..=9).map(|index| accepted(1, index)));
+    harness.snapshot(9);
+    let mut segments = harness.disk.files.iter().filter(|(file, _)| matches!(file, FileId::Segment(_)));
+    assert!(segments.all(|(_, bytes)| bytes.len() as u64 == options.segment_bytes));
 }
 
 #[test]

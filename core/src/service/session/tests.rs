@@ -269,6 +269,28 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
 }
 
 #[test]
+fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind() {
+    let mut log = Log::new(1);
+    log.apply_one(log.request(0, 1, 0));
+    log.machine.origin = Origin::Waiting { highest: 1 };
+    let before = log.machine.clone();
+    log.machine.snapshot_begin();
+    log.machine.snapshot_end();
+    assert_eq!(log.machine, before);
+    log.machine.snapshot_begin();
+    let (mut part, mut kinds) = (vec![], vec![]);
+    while log.machine.snapshot_next(&mut part) != Captured::End {
+        kinds.extend((!part.is_empty()).then(|| match classify_snapshot_part(&part) {
+            SnapshotPart::Session => "session",
+            SnapshotPart::Service(_) => "service",
+            SnapshotPart::Other => "other",
+        }));
+        part.clear();
+    }
+    assert_eq!(kinds, ["other", "session", "session"]);
+}
+
+#[test]
 fn full_session_table_refuses_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();

@@ -81,4 +81,13 @@ fn snapshot_with_overflowing_counter_is_rejected() {
     let session = |index, acked_sequence| part(1, &[index, 0, 0, acked_sequence]);
     assert_eq!(restore(head(7, 0), &[session(7, u64::MAX)]), Ok(()), "a client may acknowledge any number");
     assert_eq!(restore(head(7, 0), &[session(8, 0)]), Err(SnapshotError), "a session of a later batch");
+    for (index, number, is_valid) in [
+        (0, SNAPSHOT_COUNTER_MAX / 2 - 1, true),
+        (0, SNAPSHOT_COUNTER_MAX / 2, false),
+        (7, SNAPSHOT_COUNTER_MAX, true),
+        (7, SNAPSHOT_COUNTER_MAX + 1, false),
+        (8, 1, false),
+    ] {
+        assert_eq!(restore(head(7, 0), &[part(4, &[index, number])]).is_ok(), is_valid, "origin {index}, {number}");
+    }
 }
