@@ -339,3 +339,22 @@ impl RequestQueue {
         (!waits_for_sync).then(|| permitted.max(since + delay))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::Span;
+
+    #[test]
+    fn a_throttled_leader_sends_for_one_target_delay_and_pauses_for_twice_its_busy_time() {
+        let mut queue = RequestQueue::new(&Options::default());
+        let (since, target) = (Time(1), queue.backlog.window().target());
+        for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
+            queue.throttle = Throttle::BusySince(since);
+            assert_eq!(queue.ordinary_at(since + target - Span(1)), Some(since));
+            assert_eq!(queue.ordinary_at(since + target), None);
+            queue.acknowledge(since + busy);
+            assert_eq!(queue.ordinary_at(since + busy), Some(since + busy + pause));
+        }
+    }
+}
