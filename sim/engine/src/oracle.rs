@@ -88,6 +88,9 @@ oracles! {
     /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
     /// serializable, that revision is not older than the call. Every error has a cause.
     Etcd = "etcd",
+    /// A native client ends each operation by its deadline, sends requests only to identified members, backs off after
+    /// a failure or a refusal, and neither refreshes, abandons nor closes its session early.
+    Client = "client",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability",

@@ -2,6 +2,7 @@
 
 use super::{
     claims::Recipes,
+    client_check::ClientCheck,
     event_queue::Handle,
     scheduled::{IncarnationNumber, Scheduled},
     store_clients::StoreClient,
@@ -25,6 +26,7 @@ pub struct SimClient {
     pub id: u8,
     /// The state machine of the current process.
     pub machine: Client,
+    pub check: ClientCheck,
     /// The number of the current process, from 1.
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.

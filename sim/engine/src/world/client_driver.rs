@@ -11,6 +11,7 @@ use super::{
     client::{
         EndpointState, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs,
     },
+    client_check::ClientCheck,
     driver::request_key,
     event_queue::Class,
     limits::returns_credit,
@@ -52,10 +53,11 @@ impl World {
     /// Creates all clients and schedules their first operations.
     pub(super) fn create_clients(&mut self) {
         for client_id in 0..self.scenario.cluster.clients {
-            let (machine, members) = self.new_client(client_id, 1);
+            let (machine, check, members) = self.new_client(client_id, 1);
             self.clients.push(SimClient {
                 id: client_id,
                 machine,
+                check,
                 incarnation: 1,
                 paused: false,
                 close_deadline: None,
@@ -82,9 +84,9 @@ impl World {
         }
     }
 
-    /// Creates a client, and returns it with the members that it initially knows. Each client's list starts at a
-    /// different member.
-    fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
+    /// Creates a client, and returns it with its check and the members that it initially knows. Each client's list
+    /// starts at a different member.
+    fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, ClientCheck, Vec<NodeId>) {
         let options = self.scenario.cluster.client_options();
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
@@ -94,7 +96,7 @@ impl World {
         let is_known = |node: &NodeId| known_members >= nodes || stable == NodeSet::EMPTY || stable.contains(*node);
         let members: Vec<NodeId> = ring.filter(is_known).take(usize::from(known_members)).collect();
         let addresses = members.iter().map(NodeId::to_string).collect();
-        (Client::new(addresses, options, seed, self.now()), members)
+        (Client::new(addresses, options.clone(), seed, self.now()), ClientCheck::new(options), members)
     }
 
     /// Schedules a client's next generated operation, if any are left.
@@ -360,7 +362,11 @@ impl World {
         let mut outputs = mem::take(&mut self.client_outputs);
         self.waiters.on_client_input(client_id, &input, now);
         self.outcome.marks.record_variant(&input);
-        self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
+        let SimClient { machine, check, .. } = &mut self.clients[usize::from(client_id)];
+        if let Err(violation) = check.step(machine, now, input, &mut outputs) {
+            self.report_violation(Oracle::Client, format!("c{client_id} {violation}"));
+        }
+        self.outcome.checks.count(Oracle::Client);
         self.fold_digest(outputs.len() as u64);
         let is_closed = outputs.contains(&ClientOutput::Closed);
         for output in outputs.drain(..) {
@@ -627,10 +633,11 @@ impl World {
     /// Kills a client's process and starts a new one.
     pub(super) fn crash_client(&mut self, client_id: u8) {
         let incarnation = self.clients[usize::from(client_id)].incarnation + 1;
-        let (machine, members) = self.new_client(client_id, incarnation);
+        let (machine, check, members) = self.new_client(client_id, incarnation);
         let client = &mut self.clients[usize::from(client_id)];
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
+        client.check = check;
         client.watches.clear();
         client.close_deadline = None;
         self.end_claims(client_id);

@@ -20,7 +20,7 @@
 //! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
-//! | [`client`], `client_driver` | clients, and the loop around one step of a client |
+//! | [`client`], `client_driver`, `client_check` | clients, the loop around one step of a client, and its check |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `store_clients`, `model_check` | clients with any request of the store, and the comparison with its model |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
@@ -53,6 +53,7 @@ mod callers;
 mod calm;
 mod claims;
 pub mod client;
+mod client_check;
 mod client_driver;
 mod clogged_links;
 pub mod clock;

@@ -1,0 +1,214 @@
+//! The oracle `client`: a native client keeps the rules of its interface, and does not flood the members.
+//!
+//! A client that retries without a pause, or keeps its session alive in a loop, still gets correct results. So no other
+//! oracle notices such a client. The check sees only the inputs and outputs of one client process. Each rule holds for
+//! every sequence of inputs, so no fault can make correct code violate it.
+//!
+//! - An operation ends by its deadline. After each step, the check looks at the operation with the lowest id.
+//! - A connection carries no request but `Members` until its member is identified.
+//! - New connections and attempts go to the current endpoint, and the trace reports each change of that endpoint.
+//! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
+//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader.
+//! - Suggestions of an election are at least `backoff_max` apart.
+//! - A session is neither kept alive nor abandoned early, and is closed only after the last operation.
+
+use iosdb_core::{
+    Span, Time,
+    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
+    message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A client follows a member's `retry_after` up to this delay.
+const RETRY_AFTER_MAX: Span = Span::secs(5);
+
+type Verdict = Result<(), &'static str>;
+
+#[derive(Debug)]
+pub struct ClientCheck {
+    options: ClientOptions,
+    /// The deadlines of outstanding operations. If several operations share an id, at most the last one is listed.
+    deadlines: BTreeMap<OperationId, Time>,
+    identified_endpoints: BTreeSet<EndpointId>,
+    /// `None` until the client has chosen its cluster and then used an endpoint.
+    current_endpoint: Option<EndpointId>,
+    /// How often the current endpoint has failed since any member last answered.
+    failures: u32,
+    connect_not_before: Time,
+    retry_not_before: BTreeMap<RequestKey, Time>,
+    suggest_not_before: Time,
+    /// The tag of the last registration or keep-alive, and when that request was first sent.
+    session_request: (u64, Time),
+    /// When the last successful registration or keep-alive was first sent.
+    session_active_at: Time,
+    session_ttl: Span,
+}
+
+/// The parts of an input that the check needs after the client has consumed the input.
+#[derive(Clone, Copy)]
+enum Answer {
+    Disconnected(EndpointId),
+    Registered { ttl: Span },
+    Done { tag: u64 },
+    Expired,
+    Refused { request: RequestKey, retry_after: Span },
+    Other,
+}
+
+fn require(holds: bool, violation: &'static str) -> Verdict {
+    if holds { Ok(()) } else { Err(violation) }
+}
+
+impl ClientCheck {
+    pub fn new(options: ClientOptions) -> Self {
+        Self {
+            options,
+            deadlines: BTreeMap::new(),
+            identified_endpoints: BTreeSet::new(),
+            current_endpoint: None,
+            failures: 0,
+            connect_not_before: Time::ZERO,
+            retry_not_before: BTreeMap::new(),
+            suggest_not_before: Time::ZERO,
+            session_request: (0, Time::ZERO),
+            session_active_at: Time::ZERO,
+            session_ttl: Span::ZERO,
+        }
+    }
+
+    /// Runs one step of `client`, and checks it. `outputs` must be empty.
+    pub fn step(
+        &mut self,
+        client: &mut Client,
+        now: Time,
+        input: ClientInput,
+        outputs: &mut Vec<ClientOutput>,
+    ) -> Verdict {
+        let (answer, had_cluster) = (self.record_input(now, &input), client.cluster().is_some());
+        client.step(now, input, outputs);
+        if !outputs.iter().any(|output| matches!(output, ClientOutput::Note(ClientNote::Ignored(_)))) {
+            self.record_answer(now, answer);
+        }
+        for output in outputs {
+            // While it chooses its cluster, the client changes its endpoint without a backoff or a trace event.
+            self.current_endpoint.take_if(|_| !had_cluster);
+            self.check_output(client, now, answer, output)?;
+        }
+        self.current_endpoint.take_if(|_| !had_cluster);
+        let timer = client.deadline().unwrap_or(Time::NEVER);
+        let is_in_time = |deadline: &Time| now < *deadline && timer <= *deadline;
+        require(self.deadlines.values().next().is_none_or(is_in_time), "misses the deadline of an operation")
+    }
+
+    /// The shortest backoff after this many failures. Jitter removes up to half of the delay.
+    fn backoff_min(&self, failures: u32) -> Span {
+        Span(self.options.backoff_min.times(1 << (failures - 1).min(32)).min(self.options.backoff_max).0 / 2)
+    }
+
+    fn record_input(&mut self, now: Time, input: &ClientInput) -> Answer {
+        match input {
+            ClientInput::Submit { operation, deadline, .. } => _ = self.deadlines.insert(*operation, *deadline),
+            ClientInput::Connected { endpoint } => _ = self.identified_endpoints.remove(endpoint),
+            ClientInput::Disconnected { endpoint } => return Answer::Disconnected(*endpoint),
+            ClientInput::Received { .. } | ClientInput::Receiving { .. } => {
+                (self.failures, self.connect_not_before) = (0, now);
+            }
+            _ => {}
+        }
+        let ClientInput::Received { response, .. } = input else { return Answer::Other };
+        match *response {
+            ClientResponse::Registered { ttl, .. } => Answer::Registered { ttl },
+            ClientResponse::Done { tag } => Answer::Done { tag },
+            ClientResponse::Refused { request, ref refusal } => match *refusal {
+                Refusal::Expired => Answer::Expired,
+                Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => Answer::Other,
+                Refusal::Overloaded { retry_after } => Answer::Refused { request, retry_after },
+                _ => Answer::Refused { request, retry_after: Span::ZERO },
+            },
+            _ => Answer::Other,
+        }
+    }
+
+    /// Records an answer that the client has not ignored.
+    fn record_answer(&mut self, now: Time, answer: Answer) {
+        let (session_tag, sent_at) = self.session_request;
+        match answer {
+            Answer::Disconnected(endpoint) if self.current_endpoint == Some(endpoint) => {
+                self.failures += 1;
+                self.connect_not_before = now + self.backoff_min(self.failures);
+            }
+            Answer::Registered { ttl } => {
+                (self.session_active_at, self.session_ttl) = (sent_at, ttl);
+                // After a loss of data, a new session may have the id of an earlier one.
+                self.retry_not_before.clear();
+            }
+            Answer::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
+            Answer::Refused { request, retry_after } => {
+                self.retry_not_before.insert(request, now + retry_after.min(RETRY_AFTER_MAX) + self.backoff_min(1));
+            }
+            _ => {}
+        }
+    }
+
+    fn check_output(&mut self, client: &Client, now: Time, answer: Answer, output: &ClientOutput) -> Verdict {
+        match *output {
+            ClientOutput::Complete { operation, .. } => _ = self.deadlines.remove(&operation),
+            ClientOutput::Connect { endpoint } => {
+                require(now >= self.connect_not_before, "connects again without a backoff")?;
+                self.check_is_current(endpoint)?;
+            }
+            ClientOutput::Send { endpoint, ref request } => self.check_request(client, now, endpoint, request)?,
+            ClientOutput::Note(ClientNote::Identified { endpoint, .. }) => {
+                self.identified_endpoints.insert(endpoint);
+            }
+            ClientOutput::Note(ClientNote::Moved { to, .. }) => {
+                require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
+            }
+            ClientOutput::Note(ClientNote::GaveUpSession { expired: true, .. }) => {
+                require(matches!(answer, Answer::Expired), "reports an expiry that no member has reported")?;
+            }
+            ClientOutput::Note(ClientNote::GaveUpSession { expired: false, .. }) => {
+                require(self.is_session_idle_for(now, 75), "abandons a session that cannot have expired")?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_request(&mut self, client: &Client, now: Time, endpoint: EndpointId, request: &ClientRequest) -> Verdict {
+        let is_identified = self.identified_endpoints.contains(&endpoint);
+        require(is_identified || request.body == Body::Members, "sends a request to an unidentified member")?;
+        match request.body {
+            Body::Members | Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => return Ok(()),
+            Body::Suggest => {
+                require(now >= self.suggest_not_before, "suggests elections too often")?;
+                self.suggest_not_before = now + self.options.backoff_max;
+                return self.check_is_current(endpoint);
+            }
+            Body::KeepAlive { .. } => {
+                let is_due = self.is_session_idle_for(now, self.options.keep_alive_percent);
+                require(is_due, "sends a keep-alive before it is due")?;
+            }
+            Body::Close { .. } => require(client.outstanding() == 0, "closes a session that it still needs")?,
+            _ => {}
+        }
+        if matches!(request.body, Body::Register | Body::KeepAlive { .. }) && request.tag != self.session_request.0 {
+            self.session_request = (request.tag, now);
+        }
+        let not_before = self.retry_not_before.remove(&request.key());
+        require(not_before.is_none_or(|at| now >= at), "repeats a refused request without a backoff")?;
+        self.check_is_current(endpoint)
+    }
+
+    fn check_is_current(&mut self, endpoint: EndpointId) -> Verdict {
+        require(
+            *self.current_endpoint.get_or_insert(endpoint) == endpoint,
+            "uses an endpoint other than its current one",
+        )
+    }
+
+    /// Whether `percent` of the session's lifetime has passed since its last registration or keep-alive.
+    fn is_session_idle_for(&self, now: Time, percent: u8) -> bool {
+        now.since(self.session_active_at) >= Span(self.session_ttl.0 / 100 * u64::from(percent))
+    }
+}
