@@ -11,6 +11,7 @@ use super::{
     calls::{Context, Failure, Method, TOO_LARGE, Verdict, brief},
     ensure,
     model::{Execution, entry_of},
+    unusual::{check_rejected, make_unusual},
 };
 use crate::{
     coverage::{Mark, sometimes},
@@ -81,7 +82,6 @@ impl RequestGenerator<'_> {
 
     fn range(&mut self) -> RangeRequest {
         let (key, range_end) = self.keys();
-        // A sort target is set only with a sort order. Without one, etcd may sort only the first `limit + 1` keys.
         let sort_order = self.random.below(3) as i32;
         RangeRequest {
             key,
@@ -207,9 +207,17 @@ impl World {
         let mut generator = self.request_generator(client, random);
         // Bank clients read old revisions, and do not expect a compaction.
         if generator.random.one_in(10) && self.scenario.workload.bank_clients == 0 {
-            self.call_compact(client, generator.revision());
-        } else {
-            self.call_kv_method(client, generator.operation(0), Method::unary, |_, _| {});
+            return self.call_compact(client, generator.revision());
+        }
+        let mut request = generator.operation(0);
+        if random.one_in(20) {
+            return self.call_invalid(client, random);
+        }
+        // Most changes of a put or a deletion make it invalid, and a run needs its writes.
+        let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
+        match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
+            Some(text) => self.send_kv(client, &request, Method::unary, move |_, _, reply| check_rejected(text, reply)),
+            None => self.call_kv_method(client, request, Method::unary, |_, _| {}),
         }
     }
 
@@ -235,6 +243,16 @@ impl World {
             finish(world, result.map_err(|why| format!("{why}, for {}", brief(&sent)))?);
             Ok(())
         };
+        self.send_kv(client, &request, method, check);
+    }
+
+    fn send_kv(
+        &mut self,
+        client: u8,
+        request: &Request,
+        method: impl FnOnce(&'static str) -> Method,
+        check: impl Fn(&mut World, &Context, Result<Response, Failure>) -> Verdict + 'static,
+    ) {
         macro_rules! call {
             ($path:literal, $message:ident, $wrap:path) => {
                 self.call(client, method($path), std::slice::from_ref($message), move |world, context, reply| {
@@ -242,7 +260,7 @@ impl World {
                 })
             };
         }
-        match &*request {
+        match request {
             Request::RequestRange(range) => call!("/etcdserverpb.KV/Range", range, Response::ResponseRange),
             Request::RequestPut(put) => call!("/etcdserverpb.KV/Put", put, Response::ResponsePut),
             Request::RequestDeleteRange(delete) => {
@@ -269,6 +287,9 @@ impl World {
                         !is_linearizable || *at >= context.compacted,
                         "a read of the compacted revision {at} succeeds"
                     );
+                }
+                (Request::RequestRange(RangeRequest { revision: at @ ..-1, .. }), _) => {
+                    ensure!(!matches!(request, Request::RequestTxn(_)), "a transaction reads revision {at}");
                 }
                 (Request::RequestPut(put), _) => {
                     has_written = true;
@@ -315,6 +336,14 @@ impl World {
                     if failure.is(COMPACTED) && read_revision(range.revision) < self.etcd.compacted =>
                 {
                     self.outcome.marks.insert(Mark::EtcdReadCompacted);
+                    return Ok(());
+                }
+                // In a transaction, etcd compares a negative revision with that of the last compaction, or with -1.
+                Request::RequestRange(range @ RangeRequest { revision: ..0, .. })
+                    if failure.is(COMPACTED)
+                        && matches!(request, Request::RequestTxn(_))
+                        && (range.revision < -1 || self.etcd.compacted > 0) =>
+                {
                     return Ok(());
                 }
                 Request::RequestRange(range) if failure.is(FUTURE_REVISION) && range.revision > oldest_allowed => {

@@ -14,6 +14,7 @@
 //! | [`connections`] | byte streams on the simulated links |
 //! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
 //! | [`model`] | the store at every revision, and the meaning of etcd's requests |
+//! | [`unusual`] | invalid requests, and valid ones with odd fields |
 //! | [`operations`] | workload operations, sent as etcd calls |
 //! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service, and their checks |
 
@@ -27,6 +28,7 @@ mod leases;
 mod maintenance;
 mod model;
 mod operations;
+mod unusual;
 mod watches;
 
 pub(super) use gateways::is_gateway;

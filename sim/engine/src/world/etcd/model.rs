@@ -7,7 +7,7 @@ use iosdb_gateway::messages::{
     etcdserverpb::{
         Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
         ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
-        compare::{CompareResult, TargetUnion},
+        compare::{CompareResult, CompareTarget, TargetUnion},
         range_request::{SortOrder, SortTarget},
         request_op::Request,
         response_op::Response,
@@ -123,7 +123,7 @@ impl<'a> Execution<'a> {
 
     fn range(&self, range: &RangeRequest) -> RangeResponse {
         let mut kvs = match range.revision {
-            0 => self.current(&range.key, &range.range_end),
+            ..=0 => self.current(&range.key, &range.range_end),
             revision => self.revisions.entries(&range.key, &range.range_end, revision).cloned().collect(),
         };
         let count = kvs.len() as i64;
@@ -133,8 +133,15 @@ impl<'a> Execution<'a> {
                 && is_within(entry.mod_revision, range.min_mod_revision, range.max_mod_revision)
                 && is_within(entry.create_revision, range.min_create_revision, range.max_create_revision)
         });
+        // Without a sort order or a filter, etcd sorts only the first `limit + 1` keys.
+        let filters =
+            [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
+        if range.limit > 0 && range.sort_order == 0 && filters == [0; 4] {
+            kvs.truncate(range.limit as usize + 1);
+        }
         kvs.sort_by(|one, other| {
             let order = match range.sort_target() {
+                _ if SortOrder::try_from(range.sort_order).is_err() => Ordering::Equal,
                 SortTarget::Key => one.key.cmp(&other.key),
                 SortTarget::Version => one.version.cmp(&other.version),
                 SortTarget::Create => one.create_revision.cmp(&other.create_revision),
@@ -182,11 +189,13 @@ impl<'a> Execution<'a> {
     }
 
     /// Every compare, even in a nested transaction, sees the state before the request. If the range has no entries, a
-    /// compare of the value fails, and a compare of any other field takes that field as 0.
+    /// compare of the value fails, and a compare of any other field takes that field as 0. With an unknown target
+    /// the two sides count as equal, and an unknown relation holds.
     fn holds(&self, compare: &Compare) -> bool {
         let target = compare.target_union.as_ref().expect("simulated clients give an operand");
         let holds_for = |entry: &KeyValue| {
             let order = match target {
+                _ if CompareTarget::try_from(compare.target).is_err() => Ordering::Equal,
                 TargetUnion::Version(version) => entry.version.cmp(version),
                 TargetUnion::CreateRevision(revision) => entry.create_revision.cmp(revision),
                 TargetUnion::ModRevision(revision) => entry.mod_revision.cmp(revision),
@@ -194,6 +203,7 @@ impl<'a> Execution<'a> {
                 TargetUnion::Lease(lease) => entry.lease.cmp(lease),
             };
             match compare.result() {
+                _ if CompareResult::try_from(compare.result).is_err() => true,
                 CompareResult::Equal => order == Ordering::Equal,
                 CompareResult::NotEqual => order != Ordering::Equal,
                 CompareResult::Less => order == Ordering::Less,
@@ -203,7 +213,7 @@ impl<'a> Execution<'a> {
         let mut entries = self.revisions.entries(&compare.key, &compare.range_end, self.base).peekable();
         match entries.peek() {
             Some(_) => entries.all(holds_for),
-            None => !matches!(target, TargetUnion::Value(_)) && holds_for(&KeyValue::default()),
+            None => compare.target() != CompareTarget::Value && holds_for(&KeyValue::default()),
         }
     }
 }
