@@ -161,6 +161,8 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
     harness.read(1).connect(0);
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
     harness.receive(0, "o1 read", answer);
+    let (node, cluster, members) = (NodeId(0), Some(OWN_CLUSTER), Default::default());
+    harness.receive(0, "members, unasked", ClientResponse::Members { tag: 1, node, cluster, members });
     harness.answer_members(0, 0, Some(FOREIGN_CLUSTER), owned(&[(0, "a0"), (1, "trap")]));
     harness
         .connect(1)
@@ -172,6 +174,8 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
         > e0 is up
           e0 <- members (2)
         > e0 says o1 read
+          (Ignored(Unasked))
+        > e0 says members, unasked
           (Ignored(Unasked))
         > e0 says n0 of cluster 9 of 1
           disconnect e0
@@ -186,6 +190,9 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
         > e1 says o1 read
           o1 done at 9: v
     "#]]);
+    // The client remembers the foreign answer from before its choice, and reports it when its own cluster is down.
+    harness.down(1).read(2).advance_time(Span::secs(10));
+    assert!(harness.script.contains("in time; a0 belongs to cluster"), "{}", harness.script);
 }
 
 #[test]
@@ -205,7 +212,7 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
     harness.advance_time(Span::millis(300));
     let why = "a0 belongs to cluster 00000000000000000000000000000009: a client stays with its first cluster until";
     assert!(harness.script.contains(why), "{}", harness.script);
-    assert!(!harness.script.contains("e0 <- read"), "{}", harness.script);
+    assert!(harness.script.contains("(OtherCluster {") && !harness.script.contains("e0 <- read"), "{}", harness.script);
     // n0 returns, and is found there again.
     harness.script.clear();
     harness.read(2).await_connect(1).down(1).await_and_accept(0).answer_read(0, 2);

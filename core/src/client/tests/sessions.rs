@@ -415,3 +415,23 @@ fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
           o9 done at 1: OK
     "#]]);
 }
+
+#[test]
+fn an_answer_to_a_registration_that_was_not_sent_is_ignored() {
+    let mut harness = Harness::new(2);
+    // The second read keeps e0 connected, while the registration waits for e1.
+    harness.read(1).read(2).up(0).refuse_read(0, 1, NO_LEADER).write(3);
+    for tag in 1..=8 {
+        harness.receive(0, "registered", ClientResponse::Registered { tag, session: id(1), ttl: TTL });
+    }
+    assert_eq!(harness.script.matches("Ignored(Unasked)").count(), 8, "{}", harness.script);
+}
+
+#[test]
+fn the_latency_of_a_session_request_sets_the_timeout() {
+    let mut harness = Harness::new(1);
+    harness.write(0).up(0).advance_time(Span::millis(600)).registered(0, 1);
+    assert_eq!(harness.client.links.timeout(EndpointId(0)), Span::millis(1200));
+    harness.written(0, 1, 1).wake().advance_time(Span::millis(700)).done(0);
+    assert_eq!(harness.client.links.timeout(EndpointId(0)), Span::millis(1400), "{}", harness.script);
+}

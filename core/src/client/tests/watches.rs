@@ -259,3 +259,26 @@ fn revision_fragments_are_joined_and_dropped_on_disconnect() {
           w1 events before 6: abbc
     "#]]);
 }
+
+#[test]
+fn every_request_of_a_watch_must_be_answered_within_the_timeout() {
+    let requests: [fn(&mut Harness) -> &mut Harness; 4] = [
+        |harness| harness.watch(2, 5),
+        |harness| harness.consume(1, 2),
+        |harness| harness.events(0, 1, (6, 6), "fragment"),
+        |harness| harness.unwatch(1),
+    ];
+    for request in requests {
+        let mut harness = Harness::with_options(1, ClientOptions { watch_credit: 4, ..options() });
+        request(harness.watch(1, 5).up(0).events(0, 1, (5, 6), "ab")).advance_time(options().try_timeout);
+        assert!(harness.script.contains("disconnect e0"), "{}", harness.script);
+    }
+}
+
+#[test]
+fn done_does_not_end_a_watch_that_was_not_cancelled() {
+    let mut harness = Harness::new(1);
+    let tag = harness.watch(1, 5).up(0).watch_tag(0, 1);
+    harness.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (5, 6), "a");
+    assert!(harness.script.ends_with("w1 events before 6: a\n"), "{}", harness.script);
+}
