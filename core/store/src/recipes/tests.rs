@@ -1,13 +1,13 @@
 //! Scripted tests of recipes against a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
 //!
-//! `sim/engine/src/recipes/` runs the same recipes with faults, and checks that they exclude each other.
+//! `sim/engine/src/world/claims/` runs the same recipes with faults, and checks that they exclude each other.
 
 use super::*;
 use crate::{Event, Keys, List, Operation, Store, Watch, request::encode};
 use alloc::{boxed::Box, format, string::ToString};
 use expect_test::{Expect, expect};
 use iosdb_core::{
-    Index, Span,
+    Index, LeaseId, Span,
     client::{WhyNotDone, WhyUnknown},
     message::Refusal,
     service::{ApplyContext, Service},
@@ -145,6 +145,12 @@ impl Harness {
         let (watch, count) = (*watch, List::<Event<'_>>::new(&events).items().count());
         let payload = Bytes::from(events);
         self.input(client, &format!("gets {count} events"), RecipeInput::Events { watch, payload })
+    }
+
+    /// The cluster ends the watch of a client.
+    fn end_watch(&mut self, client: usize) -> &mut Self {
+        let (watch, ..) = self.clients[client].watch.take().expect("a watch is open");
+        self.input(client, "loses its watch", RecipeInput::WatchEnded { watch })
     }
 
     fn release(&mut self, client: usize) -> &mut Self {
@@ -668,4 +674,98 @@ fn zero_ttl_leaves_time_for_the_grant() {
     let mut out = Vec::new();
     Claim::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
     assert!(matches!(out[..], [RecipeOutput::Submit { deadline, .. }] if deadline > Time::ZERO), "{out:?}");
+}
+
+#[test]
+fn a_late_answer_does_not_revive_a_claim_and_a_claim_finishes_once() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).answer_all(0).wake(0).clear();
+    harness.now = Time::ZERO + Span::millis(8910);
+    harness.answer_all(0).release(0).check(expect![[r#"
+        > a gets an answer
+          Ended(Lost)
+          Write until 13910ms: revoke
+        > a gets an answer
+          finished
+        > a releases
+    "#]]);
+}
+
+#[test]
+fn a_recipe_reads_again_when_its_current_watch_ends() {
+    let mut harness = Harness::new();
+    harness
+        .start(claim(Some(Target::lock("lock")), 1))
+        .answer_all(0)
+        .start(Observer::new(b"lock"))
+        .answer_all(1)
+        .clear();
+    for client in [0, 1] {
+        harness.end_watch(client).answer_all(client);
+        harness.input(client, "loses its old watch", RecipeInput::WatchEnded { watch: WatchId(1) }).end_watch(client);
+    }
+    harness.check(expect![[r#"
+        > a loses its watch
+          Read(Leader) until 5s: read 2 of lock/..lock0
+        > a gets an answer
+          watch lock/3384a675465206d8 from 3
+        > a loses its old watch
+        > a loses its watch
+          Read(Leader) until 5s: read 2 of lock/..lock0
+        > b loses its watch
+          Read(Leader) until 5s: read 1 of lock/..lock0
+        > b gets an answer
+          watch lock/3384a675465206d8 from 3
+        > b loses its old watch
+        > b loses its watch
+          Read(Leader) until 5s: read 1 of lock/..lock0
+    "#]]);
+}
+
+#[test]
+fn a_leader_whose_key_was_recreated_has_lost() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).answer_all(0).clear();
+    let key = harness.keys().remove(0).into_bytes();
+    harness.change(Operation::delete(&key)).change(Operation::put(&key, b"other")).proclaim(0, "two").answer(0);
+    assert!(harness.script.contains("Ended(Lost)"), "{}", harness.script);
+}
+
+#[test]
+fn a_permit_conflict_is_reported_even_if_the_queue_is_too_long_to_read() {
+    let (mut harness, lease) = (Harness::new(), LeaseId(7));
+    harness.change(Operation::Grant { lease, ttl: TTL });
+    for number in 0..=4 * PERMITS_MAX {
+        harness.change(Operation::put_with_lease(format!("pool/{number:x}-of-2").as_bytes(), b"", lease));
+    }
+    harness.start(claim(Some(Target::lock("pool")), 1)).answer(0).answer(0).answer(0);
+    assert!(harness.script.contains("the number of permits is 2"), "{}", harness.script);
+}
+
+#[test]
+fn a_reply_with_another_number_of_results_fails_the_recipe() {
+    let mut harness = Harness::new();
+    harness.start(Observer::new(b"election"));
+    let payload = &mut harness.clients[0].requests[0].2;
+    *payload = payload.repeat(2).into();
+    assert!(harness.answer(0).script.contains("Failed(\"unexpected answer"), "{}", harness.script);
+}
+
+#[test]
+fn a_contender_wins_once_its_key_is_the_oldest_and_has_its_value() {
+    let (mut harness, lease) = (Harness::new(), LeaseId(7));
+    harness.change(Operation::Grant { lease, ttl: TTL }).change(Operation::put_with_lease(b"e/7", b"old", lease));
+    let (mut contender, mut out) = (Contender::new("e".into(), "new".into(), lease), Vec::new());
+    contender.step(harness.now, RecipeInput::Wake, &mut out);
+    let mut states = Vec::new();
+    while let Some(RecipeOutput::Submit { request, payload, .. }) = out.pop() {
+        let (reply, revision) = (harness.execute(&payload), harness.store.revision());
+        let outcome = Outcome::Done { revision, reply };
+        contender.step(harness.now, RecipeInput::Outcome { request, outcome }, &mut out);
+        states.push(contender.state().clone());
+    }
+    // The contender adopts its key, reads the queue, and replaces the value.
+    let won = ContenderState::Won(Fence { key: "e/7".into(), token: Revision(2) });
+    assert_eq!(states, [ContenderState::Queued, ContenderState::Queued, won]);
+    assert_eq!((harness.store.get(b"e/7").unwrap().0, contender.deadline()), (&b"new"[..], None));
 }

@@ -266,7 +266,7 @@ fn a_range_is_limited_ordered_and_filtered() {
             "ab=@4.8.2 a\\xff\\xff=@7.7.1 more from ",
         ),
         (
-            Range { order: Order { by: SortBy::Value, descending: false }, limit: 9, ..prefix_a },
+            Range { order: Order { by: SortBy::Value, descending: false }, limit: 4, ..prefix_a },
             "a\\xff=@6.6.1 a=@5.5.1 ab=@4.8.2 a\\xff\\xff=@7.7.1",
         ),
         (
@@ -512,6 +512,25 @@ fn requests_are_checked_before_they_are_proposed() {
     let nested = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
     assert_eq!(check(&harness, Access::Write, &[nested]), refusal(3, 4));
     assert_eq!(check(&harness, Access::Read, &[nested]), Err("Invalid(\"a read cannot write\")".to_string()));
+    for transaction in
+        [Transaction::default().otherwise(put(b"keys", b"")), Transaction::default().when(Compare::absent(b"keys"))]
+    {
+        assert_eq!(check(&harness, Access::Write, &[transaction.operation()]), refusal(3, 4));
+    }
+}
+
+#[test]
+fn a_watch_is_checked_and_described_to_the_node() {
+    let store = Store::new(Limits { key_bytes_max: 3, ..Limits::default() });
+    let watched_keys = |keys| store.watched_keys(&Watch::new(keys).to_bytes()).map(|range| (range.first, range.end));
+    assert_eq!(watched_keys(Keys::One(b"a")), Ok((b"a".to_vec(), Some(b"a\0".to_vec()))));
+    assert_eq!(watched_keys(Keys::Between(b"a", b"c")), Ok((b"a".to_vec(), Some(b"c".to_vec()))));
+    assert_eq!(watched_keys(Keys::From(b"a")), Ok((b"a".to_vec(), None)));
+    assert_eq!(watched_keys(Keys::Between(b"a", b"long")), Err(RequestError::TooLarge { limit: 3, actual: 4 }));
+    assert!(matches!(store.watched_keys(b"\xff"), Err(RequestError::Invalid(_))));
+    for stale in [false, true] {
+        assert_eq!(store.is_stale_watch(&Watch { stale, ..Watch::new(Keys::ALL) }.to_bytes()), stale);
+    }
 }
 
 #[test]
@@ -607,6 +626,24 @@ fn a_watch_sees_each_change_once_and_in_order() {
     let mut keys = Vec::new();
     harness.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
+}
+
+#[test]
+fn a_revision_with_large_previous_values_is_split_and_shares_no_message() {
+    let mut harness = Harness::default();
+    let half = vec![b'v'; REPLY_MAX / 2];
+    harness.run(&[put(b"a", &half), put(b"b", &half), put(b"c", &half)]);
+    harness.run(&[put(b"d", b"")]);
+    harness.run(&[Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false }]);
+    let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
+    // All messages are appended to one buffer. The bytes of earlier messages must not count.
+    let (mut cursor, mut bytes) = (EventCursor::from(Revision(3)), Vec::new());
+    let messages = [(); 3].map(|()| {
+        let start = bytes.len();
+        cursor = harness.store.events(&watch, cursor, 1000, &mut bytes);
+        (List::<Event<'_>>::new(&bytes[start..]).items().count(), cursor.revision.0, cursor.offset)
+    });
+    assert_eq!(messages, [(1, 4, 0), (2, 4, 2), (2, 5, 0)]);
 }
 
 #[test]

@@ -32,3 +32,27 @@ fn a_count_at_a_revision_ignores_the_changes_of_its_own_request() {
     let before = harness.run_one(count);
     assert!(show(&harness.run(&[put(b"k", b"v"), count])).ends_with(&format!("; {before}")));
 }
+
+/// Other tests compare stores, so they rely on this.
+#[test]
+fn histories_are_equal_only_with_the_same_changes_and_compaction() {
+    let history = |key: &[u8], compacted| {
+        let mut history = History::new(Position(0), Revision(compacted));
+        history.push(Revision(2), Key::new(key), None, false);
+        history
+    };
+    assert_eq!(history(b"a", 0), history(b"a", 0));
+    assert_ne!(history(b"a", 0), history(b"b", 0));
+    assert_ne!(history(b"a", 0), history(b"a", 1));
+}
+
+#[test]
+fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapshotted() {
+    let (mut store, mut head) = (Store::default(), Vec::new());
+    let position = Position(iosdb_core::service::SNAPSHOT_COUNTER_MAX);
+    store.replace(&Key::new(b"k"), Entry::new(xxh3_64(b"k"), Box::default(), Metadata::default(), position));
+    store.prepare_restore(RestoredLeases::Keep);
+    store.snapshot_begin();
+    assert_eq!(store.snapshot_next(&mut head), Captured::Taken);
+    assert!(store.blank().restore(&head));
+}

@@ -62,6 +62,9 @@ fn reserve_is_bounded_and_reclaimed() {
     });
     assert_eq!(admitted.count(), 1031, "the reserve is 256 KiB");
     assert_eq!(admit(&harness, &[GRANT]), FULL);
+    harness.run(&[Operation::delete(&[0; 4])]);
+    let admit_value = |length| admit(&harness, &[Operation::put_with_lease(b"", &vec![0; length], LEASE)]);
+    assert_eq!((admit_value(174), admit_value(175)), (Ok(()), FULL), "the last 374 bytes can be used");
     harness.run(&[Operation::Revoke { lease: LEASE }]);
     assert_eq!((admit(&harness, &[GRANT]), harness.store.reserved_bytes), (Ok(()), 0));
 }
