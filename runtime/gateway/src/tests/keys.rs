@@ -11,6 +11,7 @@ use crate::{
         response_op::Response,
     },
 };
+use iosdb_store::{List, Operation};
 
 fn all() -> RangeRequest {
     RangeRequest { key: bytes("\0"), range_end: bytes("\0"), ..Default::default() }
@@ -58,9 +59,26 @@ fn count_ignores_limit_and_filters() {
     assert_eq!(read(RangeRequest { min_mod_revision: 4, ..all() }), ("cd".to_owned(), 4, false));
     let filtered = RangeRequest { max_mod_revision: 3, limit: 1, ..all() };
     assert_eq!(read(filtered), ("a".to_owned(), 4, true));
-    assert_eq!(read(RangeRequest { count_only: true, ..all() }), (String::new(), 4, false));
+    let count_only = RangeRequest { count_only: true, limit: 1, min_mod_revision: 4, ..all() };
+    assert_eq!(read(count_only), (String::new(), 4, false));
     let one = RangeRequest { key: bytes("b"), limit: 1, ..Default::default() };
     assert_eq!(read(one), ("b".to_owned(), 1, false));
+}
+
+#[test]
+fn keys_are_counted_separately_only_if_a_limit_or_filter_may_hide_some() {
+    let mut world = World::new();
+    for (request, operation_count) in [
+        (all(), 1),
+        (RangeRequest { limit: 1, ..all() }, 2),
+        (RangeRequest { limit: 1, range_end: bytes(""), ..all() }, 1),
+        (RangeRequest { limit: 1, count_only: true, ..all() }, 1),
+        (RangeRequest { max_create_revision: 1, ..all() }, 2),
+    ] {
+        world.range(&request).unwrap();
+        let operations = List::<Operation<'_>>::new(world.last_store_request().1);
+        assert_eq!(operations.items().count(), operation_count, "{request:?}");
+    }
 }
 
 #[test]
@@ -169,6 +187,8 @@ fn delete_that_finds_no_key_does_not_advance_the_revision() {
         (response.deleted, response.prev_kvs.len(), response.header.unwrap().revision)
     };
     assert_eq!((delete(), delete()), ((2, 2, 4), (0, 0, 4)));
+    let without_key = world.call::<()>("/etcdserverpb.KV/DeleteRange", &DeleteRangeRequest::default());
+    assert_eq!(without_key, failure(Code::InvalidArgument, "etcdserver: key is not provided"));
 }
 
 #[test]

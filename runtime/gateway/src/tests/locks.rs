@@ -12,7 +12,7 @@ use crate::{
         v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
     },
 };
-use iosdb_core::{Span, service::Access};
+use iosdb_core::{Span, message::Refusal, service::Access};
 use iosdb_store::{Operation, encode_list};
 
 fn world() -> World {
@@ -183,4 +183,28 @@ fn waiter_keeps_its_position_through_an_outage() {
     assert_eq!((waiting.next::<LockResponse>(&mut world), waiting.failure()), (None, None));
     world.resume_requests();
     assert_eq!(waiting.next::<LockResponse>(&mut world).unwrap().key, "m/b");
+}
+
+#[test]
+fn waiter_reopens_a_refused_watch_unless_the_member_is_overloaded() {
+    let mut world = world();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    for (refusal, code) in [(Refusal::NotReady, None), (Refusal::OVERLOADED, Some(Code::ResourceExhausted))] {
+        assert_eq!(world.refuse_watches(&refusal), 1);
+        world.run();
+        world.wait(Span::secs(1));
+        assert_eq!(waiting.next::<LockResponse>(&mut world), None);
+        assert_eq!(waiting.failure().map(|(code, _)| code), code);
+    }
+    assert_eq!(world.store.get(b"m/b"), None);
+}
+
+#[test]
+fn lock_requests_leave_the_urgent_session_to_keep_alives() {
+    let mut world = world();
+    world.put("a", "v");
+    let (ordinary_connection, _) = world.last_store_request();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    assert_eq!(world.last_store_request().0, ordinary_connection);
 }

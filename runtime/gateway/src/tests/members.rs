@@ -118,6 +118,18 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
 }
 
 #[test]
+fn an_update_that_changes_nothing_waits_for_a_linearizable_read() {
+    let mut world = World::new();
+    world.stalled_requests = Some(Vec::new());
+    let mut call = world.open("/etcdserverpb.Cluster/MemberUpdate", &[]);
+    call.send(&MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://h0:1".to_owned()] });
+    assert_eq!(call.next::<MemberUpdateResponse>(&mut world), None);
+    world.resume_requests();
+    assert_eq!(ids(&call.next::<MemberUpdateResponse>(&mut world).unwrap().members), "1234?");
+    assert_eq!(world.roster.in_force.epoch, Epoch(0));
+}
+
+#[test]
 fn removing_or_updating_a_learner_says_what_to_do() {
     let mut world = World::new();
     let update = MemberUpdateRequest { id: 4, peer_ur_ls: vec!["http://h9:1".to_owned()] };

@@ -1,5 +1,6 @@
 //! Tests of the behavior that etcd clients rely on, with an in-memory client and store around the gateway.
 
+mod alarms;
 mod callers;
 mod http2;
 mod json;
@@ -23,7 +24,10 @@ use bytes::Bytes;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, View,
     journal::SnapshotSeal,
-    message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, Role, Status},
+    message::{
+        Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, RequestKey, Role, Status,
+        Storage,
+    },
     service::{Access, ApplyContext, EventCursor, Service},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
@@ -50,11 +54,13 @@ struct World {
     pub now: Time,
     pub leader: Option<NodeId>,
     role: Role,
+    storage: Storage,
     roster: Roster,
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
-    snapshot_requests: u32,
+    /// The progress of the snapshot that the node is writing. `None` once the snapshot is durable.
+    snapshot_written: Option<u64>,
     applied: u64,
     /// Everything that the node has received.
     requests: Vec<(ConnectionId, ClientRequest)>,
@@ -78,10 +84,11 @@ impl World {
             now: Time::ZERO + Span::secs(1),
             leader: Some(NodeId(1)),
             role: Role::Follower,
+            storage: Storage::Writable,
             roster: members::roster(),
             stalled_requests: None,
             watches: BTreeMap::new(),
-            snapshot_requests: 0,
+            snapshot_written: None,
             applied: 0,
             requests: Vec::new(),
             checks_readiness: false,
@@ -114,7 +121,7 @@ impl World {
             status,
             oldest_revision: self.store.oldest(),
             usage: self.store.usage(),
-            storage: Default::default(),
+            storage: self.storage.clone(),
             unix_ns: 1_782_000_000_000_000_000,
         }
     }
@@ -222,14 +229,13 @@ impl World {
                 self.leader = to;
                 ClientResponse::Done { tag }
             }
-            // Taking a snapshot takes time, so only the third request gets one. Its content is opaque to the gateway.
+            // The content of a snapshot is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
-                self.snapshot_requests += 1;
                 let seal = SnapshotSeal { index: above, state_hash: 7, block: 1000, length: 2500, checksum: 0 };
                 let taken = DurableSnapshot { seal, revision: self.store.revision() };
-                let snapshot = (self.snapshot_requests > 2).then_some(Box::new(taken));
-                ClientResponse::Snapshot { tag, snapshot, written: 0 }
+                let snapshot = self.snapshot_written.is_none().then_some(Box::new(taken));
+                ClientResponse::Snapshot { tag, snapshot, written: self.snapshot_written.unwrap_or(0) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { seal, number }), .. } => {
                 // The snapshot consists of a single part, whose length is in the first four bytes.
@@ -326,6 +332,25 @@ impl World {
         let stalled = self.stalled_requests.take().expect("requests are stalled");
         stalled.into_iter().for_each(|(connection, request)| self.handle(connection, request));
         self.run();
+    }
+
+    /// Makes the node end all watches with this refusal. Returns their number.
+    fn refuse_watches(&mut self, refusal: &Refusal) -> usize {
+        let watches = std::mem::take(&mut self.watches);
+        for tag in watches.keys() {
+            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: refusal.clone() };
+            self.gateway.node_responded(self.now, DIRECT_CONNECTION, response);
+        }
+        watches.len()
+    }
+
+    /// The last read or write of the store that the node has received: its connection and its payload.
+    fn last_store_request(&self) -> (ConnectionId, &Bytes) {
+        let found = self.requests.iter().rev().find_map(|(connection, request)| match &request.body {
+            Body::Read { payload, .. } | Body::Write { payload, .. } => Some((*connection, payload)),
+            _ => None,
+        });
+        found.expect("the node has received a read or a write")
     }
 
     /// Replaces the gateway with a new one that has these limits.

@@ -80,6 +80,35 @@ fn absent_key_compares_as_zero_but_has_no_value() {
 }
 
 #[test]
+fn unknown_relations_and_targets_compare_as_in_etcd() {
+    const UNKNOWN: i32 = 9;
+    let mut world = World::new();
+    world.put("a", "1");
+    let (value, version) = (CompareTarget::Value as i32, CompareTarget::Version as i32);
+    for (key, result, target, holds) in [
+        ("a", UNKNOWN, value, true),
+        ("x", UNKNOWN, value, false),
+        ("x", UNKNOWN, version, true),
+        ("a", CompareResult::Equal as i32, UNKNOWN, true),
+        ("a", CompareResult::Less as i32, UNKNOWN, false),
+    ] {
+        let compare = vec![Compare { key: bytes(key), result, target, ..Default::default() }];
+        let transaction = TxnRequest { compare, ..Default::default() };
+        assert_eq!(execute(&mut world, &transaction).unwrap().succeeded, holds, "{transaction:?}");
+    }
+}
+
+#[test]
+fn a_revision_below_minus_one_counts_as_compacted_in_a_transaction() {
+    let read = |revision| {
+        let range = Request::RequestRange(RangeRequest { key: bytes("a"), revision, ..Default::default() });
+        execute(&mut World::new(), &on_success(vec![op(range)])).map(drop)
+    };
+    let compacted = failure(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!((read(-1), read(-2)), (Ok(()), compacted));
+}
+
+#[test]
 fn nested_compares_see_the_state_before_the_transaction() {
     let mut world = World::new();
     let absent = Compare { key: bytes("a"), ..Default::default() };

@@ -161,8 +161,6 @@ fn a_snapshot_ends_with_its_checksum() {
     let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
     call.send(&SnapshotRequest {});
     call.close();
-    // Give the member time to take the snapshot.
-    (0..4).for_each(|_| world.wait(Span::millis(20)));
     let parts = std::iter::from_fn(|| call.next::<SnapshotResponse>(&mut world));
     let snapshot = parts.map(|part| part.blob).collect::<Vec<_>>().concat();
     assert_eq!(snapshot.len() % 512, 32);
@@ -172,6 +170,20 @@ fn a_snapshot_ends_with_its_checksum() {
     assert_eq!((head.revision, &*head.time), (Revision(2), "2026-06-21T00:00:00Z"));
     let blocks = &content[content.iter().position(|byte| *byte == b'\n').unwrap() + 1..][..2500];
     assert!(blocks.chunks(1000).zip(0..).all(|(block, number)| block[4..].iter().all(|byte| *byte == number)));
+}
+
+#[test]
+fn a_snapshot_call_times_out_only_if_the_member_makes_no_progress() {
+    let mut world = World::new();
+    let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
+    call.send(&SnapshotRequest {});
+    let failures = [1, 2, 3, 3, 3].map(|written| {
+        world.snapshot_written = Some(written);
+        world.wait(Span::secs(20));
+        assert_eq!(call.next::<SnapshotResponse>(&mut world), None);
+        call.failure().map(|(code, _)| code)
+    });
+    assert_eq!(failures, [None, None, None, None, Some(Code::Unavailable)]);
 }
 
 #[test]

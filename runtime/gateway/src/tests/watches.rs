@@ -1,20 +1,17 @@
 //! Tests of watches: the order of responses, limits, and progress notifications.
 
 use super::{TestCall, World, bytes};
-use crate::{
-    messages::{
-        etcdserverpb::{
-            CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RequestOp,
-            TxnRequest, TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-            WatchResponse, request_op::Request, watch_create_request::FilterType, watch_request::RequestUnion,
-        },
-        mvccpb::event::EventType,
+use crate::messages::{
+    etcdserverpb::{
+        CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RequestOp,
+        TxnRequest, TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+        WatchResponse, request_op::Request, watch_create_request::FilterType, watch_request::RequestUnion,
     },
-    sessions::DIRECT_CONNECTION,
+    mvccpb::event::EventType,
 };
 use iosdb_core::{
     Span,
-    message::{ClientResponse, Refusal, RequestKey},
+    message::{ClientResponse, Refusal},
 };
 
 fn open(world: &mut World) -> TestCall {
@@ -108,21 +105,9 @@ fn refused_watch_is_reopened_with_backoff() {
     let mut stream = open(&mut world);
     create(&mut stream, watch("a", 0));
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
-    let refuse_all = |world: &mut World, refusal: &Refusal| {
-        let tags = std::mem::take(&mut world.watches).into_keys();
-        let refused = tags.map(|tag| {
-            let refusal = refusal.clone();
-            world.gateway.node_responded(
-                world.now,
-                DIRECT_CONNECTION,
-                ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
-            );
-        });
-        refused.count()
-    };
     let refusals: usize = (0..100)
         .map(|_| {
-            let refused = refuse_all(&mut world, &Refusal::NotReady);
+            let refused = world.refuse_watches(&Refusal::NotReady);
             world.now = world.now + Span::millis(100);
             world.gateway.turn(world.now, world.member());
             world.serve_requests();
@@ -134,7 +119,7 @@ fn refused_watch_is_reopened_with_backoff() {
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
     // Overload is reported to the client.
-    refuse_all(&mut world, &Refusal::OVERLOADED);
+    world.refuse_watches(&Refusal::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
 
@@ -152,6 +137,15 @@ fn watch_honours_filters_and_prev_kv() {
     assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
     let expected = ["0 created r1", "1 created r1", "0 +a@2 r2", "0 +a@3x r3", "0 -a@4y r4", "1 -a@4y r4"];
     assert_eq!(responses(&mut stream, &mut world), expected);
+}
+
+#[test]
+fn an_empty_key_stands_for_the_smallest_key() {
+    let mut world = World::new();
+    world.put("\0", "v");
+    let mut stream = open(&mut world);
+    create(&mut stream, watch("", 1));
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r2", "0 +\0@2 r2"]);
 }
 
 /// A store at revision 5 that is compacted at revision 4.

@@ -1,0 +1,61 @@
+//! Tests of the method `Maintenance/Alarm`.
+
+use super::{CodeAndText, World, failure};
+use crate::{
+    Code,
+    messages::etcdserverpb::{
+        AlarmRequest, AlarmResponse,
+        AlarmType::{self, Corrupt, Nospace},
+        StatusResponse,
+        alarm_request::AlarmAction::{self, Activate, Deactivate, Get},
+    },
+};
+use iosdb_core::message::Storage;
+use iosdb_store::{Limits, Store};
+
+/// Makes a request about the member with id 3. Returns the member and the type of each alarm in the reply.
+fn call(world: &mut World, action: AlarmAction, alarm: AlarmType) -> Result<Vec<(u64, AlarmType)>, CodeAndText> {
+    let request = AlarmRequest { action: action.into(), member_id: 3, alarm: alarm.into() };
+    let response: AlarmResponse = world.call("/etcdserverpb.Maintenance/Alarm", &request)?;
+    Ok(response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect())
+}
+
+#[test]
+fn alarms_are_activated_listed_by_type_and_deactivated() {
+    let mut world = World::new();
+    for (action, alarm, expected) in [
+        (Activate, AlarmType::None, &[][..]),
+        (Activate, Nospace, &[(3, Nospace)]),
+        (Activate, Corrupt, &[(3, Corrupt)]),
+        (Get, AlarmType::None, &[(3, Nospace), (3, Corrupt)]),
+        (Get, Corrupt, &[(3, Corrupt)]),
+        (Deactivate, Corrupt, &[(3, Corrupt)]),
+        (Deactivate, Corrupt, &[]),
+        (Get, AlarmType::None, &[(3, Nospace)]),
+    ] {
+        assert_eq!(call(&mut world, action, alarm).unwrap(), expected, "{action:?} {alarm:?}");
+    }
+}
+
+#[test]
+fn a_member_above_its_quota_or_with_a_full_disk_reports_nospace() {
+    let [mut above_quota, mut disk_full] = [World::new(), World::new()];
+    above_quota.store = Store::new(Limits { quota_bytes: 100, ..Limits::default() });
+    above_quota.put("a", "v");
+    // A full disk takes no writes, so the listing must not wait for one.
+    (disk_full.storage, disk_full.stalled_requests) = (Storage::Full, Some(Vec::new()));
+    for mut world in [above_quota, disk_full] {
+        assert_eq!(call(&mut world, Get, AlarmType::None), Ok(vec![(1, Nospace)]));
+        let status: StatusResponse = world.call("/etcdserverpb.Maintenance/Status", &()).unwrap();
+        assert_eq!(status.errors, ["memberID:1 alarm:NOSPACE "]);
+    }
+}
+
+#[test]
+fn listing_alarms_needs_a_working_disk_and_a_write() {
+    let mut world = World::new();
+    assert_eq!((call(&mut world, Get, AlarmType::None), world.applied), (Ok(vec![]), 1));
+    world.storage = Storage::ReadOnly;
+    let text = format!("this member cannot write to its disk: {}", world.storage);
+    assert_eq!(call(&mut world, Get, AlarmType::None), failure(Code::Unavailable, &text));
+}
