@@ -622,3 +622,6 @@ pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

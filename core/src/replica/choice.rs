@@ -163,3 +163,6 @@ pub fn rules_out_later_entries(quorums: &QuorumSystem, answers: &BTreeMap<NodeId
         answers.iter().filter(|(_, answer)| answer.complete && !answer.loss).map(|(node, _)| *node).collect();
     !quorums.has_phase2_quorum(quorums.members().difference(clear))
 }
+
+#[cfg(test)]
+mod tests;

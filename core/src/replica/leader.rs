@@ -207,3 +207,22 @@ impl Leader {
         (last <= expiry).then(|| at + expiry.since(last).min(STAMP_STEP_MAX).max(TICK_MIN))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_commit_index_is_at_least_one_interval_old() {
+        let mut leader = Leader::new(View::ZERO, Index(1), VecDeque::new(), Time::ZERO);
+        // The commit index equals the time.
+        for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
+            leader.sample(Index(now), Time(now), Span(10));
+            assert_eq!(
+                (leader.earlier_commit_index(), leader.has_samples()),
+                (expected.map(Index), expected.is_some())
+            );
+        }
+        assert!(leader.committed_a_timeout_ago(Index(15)) && !leader.committed_a_timeout_ago(Index(16)));
+    }
+}

@@ -49,7 +49,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
-/// Maximum number of disks remembered for each member, besides the one that votes.
+/// Maximum number of disks remembered for each member, including the one that votes.
 const DISKS_REMEMBERED_MAX: usize = 4;
 
 /// What this replica knows of its peers' disks and of the bootstrap.
@@ -558,3 +558,6 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

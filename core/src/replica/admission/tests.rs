@@ -1,0 +1,223 @@
+//! Tests of a backlog with the default options: a target delay of 125 ms, and a send window of 32 KiB.
+
+use super::*;
+use crate::{
+    batch::REQUEST_OVERHEAD,
+    configuration::{Configuration, ConfigurationDraft},
+    ids::{DiskNonce, Index, Sequence, SessionId},
+    journal::{self, Journal},
+    ram_disk::RamDisk,
+};
+use alloc::{vec, vec::Vec};
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+
+const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
+const KIB: usize = 1 << 10;
+
+fn at(millis: u64) -> Time {
+    Time::ZERO + Span::millis(millis)
+}
+
+fn key(sequence: u64) -> RequestKey {
+    RequestKey::Write(SESSION, Sequence(sequence))
+}
+
+/// An ordinary write of connection 1 that has no deadline, and takes `size` bytes in a batch.
+fn write(sequence: u64, size: usize) -> Request {
+    let payload = Bytes::from(vec![0; size - REQUEST_OVERHEAD]);
+    let command = Command::Request { session: SESSION, sequence: Sequence(sequence), acked: Sequence(0), payload };
+    let waiter = Waiter::Client { connection: ConnectionId(1), request: key(sequence), at: Time::ZERO };
+    Request { waiter, caller: Caller::ANONYMOUS, command, deadline: Time::NEVER, is_urgent: false }
+}
+
+fn urgent(request: Request) -> Request {
+    Request { is_urgent: true, ..request }
+}
+
+fn until(millis: u64, request: Request) -> Request {
+    Request { deadline: at(millis), ..request }
+}
+
+fn of_other_connection(request: Request) -> Request {
+    let key = request.waiter.write().unwrap();
+    Request { waiter: Waiter::Client { connection: ConnectionId(2), request: key, at: Time::ZERO }, ..request }
+}
+
+struct Fixture {
+    backlog: Backlog,
+    options: Options,
+    journal: Journal,
+}
+
+impl Fixture {
+    /// A backlog in which these requests have arrived at time zero.
+    fn new(requests: impl IntoIterator<Item = Request>) -> Self {
+        let (options, mut disk) = (Options::default(), RamDisk::default());
+        let configuration = Configuration::new(ConfigurationDraft::default()).unwrap();
+        journal::format(NodeId(0), DiskNonce(1), &configuration).iter().for_each(|action| drop(disk.perform(action)));
+        let opened = Journal::open(NodeId(0), configuration.genesis_hash(), options.journal.clone(), &mut disk);
+        let mut test = Self { backlog: Backlog::new(&options), options, journal: opened.unwrap().0 };
+        requests.into_iter().for_each(|request| assert_eq!(test.admit(0, request), None));
+        test
+    }
+
+    /// Runs `act` at this time. Returns the `retry_after` of each command that is refused for overload.
+    fn run(&mut self, millis: u64, act: impl FnOnce(&mut Backlog, &mut Turn, &Options)) -> Vec<Span> {
+        let (mut rng, mut out) = (ChaCha8Rng::seed_from_u64(0), Vec::new());
+        let mut turn = Turn { now: at(millis), rng: &mut rng, journal: &mut self.journal, out: &mut out };
+        act(&mut self.backlog, &mut turn, &self.options);
+        let retry_after = |output| match output {
+            Output::Reply {
+                response: ClientResponse::Refused { refusal: Refusal::Overloaded { retry_after }, .. },
+                ..
+            } => Some(retry_after),
+            _ => None,
+        };
+        out.into_iter().filter_map(retry_after).collect()
+    }
+
+    fn admit(&mut self, millis: u64, request: Request) -> Option<Span> {
+        self.run(millis, |backlog, turn, options| backlog.admit(turn, options, 0, request)).pop()
+    }
+
+    /// Takes one batch of ordinary commands. Returns their number.
+    fn send(&mut self, millis: u64, number: u64) -> usize {
+        let (mut room, mut count) = (BatchCapacity::new(usize::MAX, usize::MAX), 0);
+        self.run(millis, |backlog, turn, options| {
+            backlog.take_ordinary(turn, options, number, &mut room, |_| count += 1);
+        });
+        count
+    }
+
+    fn send_urgent(&mut self, number: u64) {
+        self.backlog.take_urgent(&self.options, number, &mut BatchCapacity::new(usize::MAX, usize::MAX), drop);
+    }
+
+    /// The lengths of the urgent queue and of the ordinary queue.
+    fn lengths(&self) -> (usize, usize) {
+        (self.backlog.urgent.len(), self.backlog.ordinary.len())
+    }
+}
+
+#[test]
+fn urgent_bytes_are_limited_per_connection_and_in_flight() {
+    let mut test = Fixture::new((1..=5).map(|sequence| urgent(write(sequence, 4 * KIB))));
+    assert_eq!(test.lengths(), (4, 1));
+    test.admit(0, urgent(of_other_connection(write(6, 4 * KIB))));
+    assert_eq!(test.lengths(), (5, 1));
+    test.send_urgent(7);
+    test.admit(0, urgent(write(7, 4 * KIB)));
+    assert_eq!(test.lengths(), (2, 1), "sent commands do not count against the quota");
+    for (number, may_send) in [(6, false), (7, true)] {
+        test.backlog.acknowledge(at(0), number);
+        assert_eq!(test.backlog.may_send_urgent(), may_send);
+    }
+}
+
+#[test]
+fn few_small_commands_bypass_a_congested_queue() {
+    for (queued_bytes, millis, size, bypasses) in [
+        (16_000, 126, 1000, true),
+        (16_000, 125, 1000, false),
+        (15_999, 126, 1000, false),
+        (64 * KIB, 126, KIB - 1, true),
+        (64 * KIB, 126, KIB, false),
+    ] {
+        let mut test = Fixture::new([write(1, queued_bytes)]);
+        test.admit(millis, write(2, size));
+        assert_eq!(test.lengths().0 == 1, bypasses, "{size} bytes behind {queued_bytes} after {millis} ms");
+    }
+    let mut test = Fixture::new([write(0, 64 * KIB)]);
+    (1..=17).for_each(|sequence| _ = test.admit(126, write(sequence, 50)));
+    assert_eq!(test.lengths(), (16, 2));
+}
+
+#[test]
+fn small_payload_is_copied_only_if_it_has_to_wait() {
+    let address = |request: &Request| request.command.clone().payload().unwrap().as_ptr();
+    for (millis, size, is_copied) in [(126, 4 * KIB - 1, true), (126, 4 * KIB, false), (125, KIB, false)] {
+        let (mut test, request) = (Fixture::new([write(1, KIB)]), write(2, size));
+        test.admit(millis, request.clone());
+        assert_eq!(address(&test.backlog.ordinary[1].request) != address(&request), is_copied, "{size}");
+    }
+}
+
+#[test]
+fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
+    for (millis, request, retry_after) in [
+        (125, until(126, write(2, KIB)), None),
+        (300, until(900, write(2, KIB)), None),
+        (300, until(899, write(2, KIB)), Some(150)),
+        (300, until(301, urgent(write(2, KIB))), None),
+        (2000, write(2, KIB), None),
+        (2001, write(2, KIB), Some(500)),
+    ] {
+        let mut test = Fixture::new([write(1, KIB)]);
+        assert_eq!(test.admit(millis, request), retry_after.map(Span::millis), "at {millis} ms");
+    }
+}
+
+#[test]
+fn admission_by_delay_outlasts_the_congestion() {
+    for (millis, is_refused) in [(2299, true), (2300, false)] {
+        let mut test = Fixture::new([write(1, KIB)]);
+        assert!(test.admit(300, until(301, write(2, KIB))).is_some());
+        test.send(300, 1);
+        assert_eq!(test.admit(millis - 100, write(3, KIB)), None);
+        assert_eq!(test.admit(millis, until(millis + 1, write(4, KIB))).is_some(), is_refused);
+    }
+}
+
+#[test]
+fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
+    let mut test = Fixture::new([]);
+    test.options.queue_max = 2;
+    let refusals = [1, 2, 3].map(|sequence| test.admit(0, write(sequence, 50)));
+    assert_eq!(refusals, [None, None, Some(Span::ZERO)]);
+    assert_eq!([4, 5, 6].map(|sequence| test.admit(0, urgent(write(sequence, 50)))), refusals);
+    for (mebibytes, is_urgent, is_refused) in
+        [(63, false, false), (64, false, true), (67, true, false), (68, true, true)]
+    {
+        let mut test = Fixture::new([write(1, mebibytes << 20)]);
+        assert_eq!(test.admit(0, Request { is_urgent, ..write(2, 50) }).is_some(), is_refused, "{mebibytes} MiB");
+    }
+}
+
+#[test]
+fn command_expires_after_three_quarters_of_its_timeout() {
+    let mut test = Fixture::new([until(400, write(1, KIB)), write(2, KIB), until(400, write(3, KIB))]);
+    assert_eq!(test.run(300, |backlog, turn, _| backlog.expire(turn)), []);
+    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire_front(turn)), [Span::millis(125)]);
+    assert_eq!(test.run(301, |backlog, turn, _| backlog.expire(turn)), [Span::millis(125)]);
+    assert_eq!([1, 2, 3].map(|sequence| test.backlog.has(key(sequence))), [false, true, false]);
+    assert_eq!(test.backlog.bytes(), KIB);
+}
+
+#[test]
+fn retry_keeps_the_queue_position_and_brings_its_own_deadline() {
+    let mut test = Fixture::new([until(400, write(1, KIB)), write(2, KIB)]);
+    let retry = of_other_connection(write(1, KIB));
+    assert_eq!(test.backlog.replace_with_retry(key(1), &retry), Some(write(1, KIB).waiter));
+    test.backlog.forget(ConnectionId(1));
+    assert_eq!(test.send(1000, 1), 1);
+    assert_eq!(test.backlog.replace_with_retry(key(1), &retry), None);
+    assert_eq!([1, 2].map(|sequence| test.backlog.has(key(sequence))), [true, false]);
+    test.backlog.finish(&retry.waiter);
+    assert!(!test.backlog.has(key(1)));
+}
+
+#[test]
+fn four_batches_fill_the_send_window() {
+    let mut test = Fixture::new((1..=2).map(|sequence| write(sequence, 4 * KIB)));
+    assert!(!test.backlog.fills_a_batch(&test.options));
+    (3..=10).for_each(|sequence| _ = test.admit(0, write(sequence, 4 * KIB)));
+    assert!(test.backlog.fills_a_batch(&test.options));
+    assert_eq!([1, 2, 3, 4, 5].map(|number| test.send(0, number)), [2, 2, 2, 2, 0]);
+    test.backlog.acknowledge(at(1), 4);
+    test.backlog.back_off();
+    assert_eq!([5, 6].map(|number| test.send(1, number)), [1, 0]);
+
+    let mut test = Fixture::new([write(1, 64 * KIB)]);
+    assert!(!test.backlog.fills_a_batch(&test.options));
+    assert_eq!(test.send(0, 1), 1, "an empty send window accepts any size");
+}

@@ -1,0 +1,105 @@
+//! Tests of the decision at one index, with three members and majorities.
+
+use super::*;
+use crate::{message::Unknown, quorum::QuorumSpec};
+
+const K: Index = Index(5);
+
+fn quorums() -> QuorumSystem {
+    QuorumSystem::new(&QuorumSpec::Majority, (0..3).map(NodeId).collect()).unwrap()
+}
+
+fn view(round: u64) -> View {
+    View { round, node: NodeId(0) }
+}
+
+/// The batch that was proposed in this round.
+fn batch(round: u64) -> Batch {
+    Batch::start(round)
+}
+
+fn empty() -> Answer {
+    Answer { complete: true, ..Answer::default() }
+}
+
+/// An answer with an entry at `K`, which `fill` completes.
+fn answer(fill: impl FnOnce(&mut PromiseEntry)) -> Answer {
+    let mut entry =
+        PromiseEntry { index: K, accepted: None, omitted: None, committed: false, unknown: None, certain: false };
+    fill(&mut entry);
+    Answer { entries: [(K, entry)].into(), ..empty() }
+}
+
+fn accepted(round: u64) -> Answer {
+    answer(|entry| entry.accepted = Some((view(round), batch(round))))
+}
+
+/// An unreadable record of `round` that holds the batch of `batch_round`.
+fn unknown(round: u64, batch_round: u64, committed: bool) -> Answer {
+    answer(|entry| entry.unknown = Some(Unknown { view: view(round), digest: batch(batch_round).digest(), committed }))
+}
+
+fn by_member<const N: usize>(answers: [Answer; N]) -> BTreeMap<NodeId, Answer> {
+    (0..).map(NodeId).zip(answers).collect()
+}
+
+fn decision<const N: usize>(answers: [Answer; N]) -> Decision {
+    decide(K, &quorums(), K.minus(1), &by_member(answers), None)
+}
+
+#[test]
+fn committed_batch_wins_and_otherwise_the_highest_view() {
+    assert_eq!(decision([empty(), empty()]), Decision::Propose(Batch::noop()));
+    assert_eq!(decision([accepted(2), accepted(1)]), Decision::Propose(batch(2)));
+    let committed = answer(|entry| (entry.accepted, entry.committed) = (Some((view(1), batch(1))), true));
+    assert_eq!(decision([accepted(2), committed]), Decision::Committed(batch(1)));
+}
+
+#[test]
+fn only_complete_answers_of_members_count() {
+    let partial = Answer { complete: false, ..empty() };
+    assert_eq!(decision([empty(), partial.clone()]), Decision::Wait);
+    assert_eq!(decision([empty(), empty(), partial.clone(), accepted(1)]), Decision::Propose(Batch::noop()));
+    for (second, is_ruled_out) in [(empty(), true), (partial, false), (Answer { loss: true, ..empty() }, false)] {
+        assert_eq!(rules_out_later_entries(&quorums(), &by_member([empty(), second])), is_ruled_out);
+    }
+}
+
+#[test]
+fn chosen_index_is_never_filled_with_a_noop() {
+    assert_eq!(decision([empty(), Answer { commit_index: K, ..empty() }]), Decision::Wait);
+    assert_eq!(decision([empty(), empty(), Answer { compacted_below: K, ..empty() }]), Decision::Install(NodeId(2)));
+    let when_known_chosen = |first| decide(K, &quorums(), K, &by_member([first, empty()]), None);
+    assert_eq!(when_known_chosen(empty()), Decision::Wait);
+    assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
+}
+
+#[test]
+fn members_that_may_hide_an_acceptance_must_not_form_a_quorum() {
+    for (second, expected) in [
+        (unknown(3, 3, false), Decision::Wait),
+        (unknown(2, 3, false), Decision::Propose(batch(2))),
+        (Answer { loss: true, ..accepted(1) }, Decision::Wait),
+        (Answer { loss: true, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
+        (Answer { compacted_below: K, ..empty() }, Decision::Install(NodeId(1))),
+        (Answer { compacted_below: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
+    ] {
+        assert_eq!(decision([accepted(2), second.clone()]), expected, "{second:?}");
+        assert_eq!(decision([accepted(2), second, empty()]), Decision::Propose(batch(2)));
+    }
+}
+
+#[test]
+fn unreadable_record_counts_if_another_member_holds_its_batch() {
+    assert_eq!(decision([accepted(1), accepted(2), unknown(3, 1, false)]), Decision::Propose(batch(1)));
+    assert_eq!(decision([accepted(1), accepted(2), unknown(1, 1, true)]), Decision::Committed(batch(1)));
+    assert_eq!(decision([empty(), accepted(2), unknown(1, 1, true)]), Decision::Wait);
+}
+
+#[test]
+fn omitted_batch_is_fetched_from_its_holders() {
+    let answers = by_member([accepted(1), answer(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
+    let with_fetched = |round| decide(K, &quorums(), Index::ZERO, &answers, Some(&batch(round)));
+    assert_eq!(with_fetched(3), Decision::Fetch(batch(2).digest(), NodeSet::only(NodeId(1))));
+    assert_eq!(with_fetched(2), Decision::Propose(batch(2)));
+}

@@ -1,0 +1,83 @@
+//! Tests of what n0, a member of a bootstrapped cluster of two, records about the disks of n1.
+
+use super::*;
+use crate::{
+    configuration::{Configuration, ConfigurationDraft},
+    options::Options,
+};
+use alloc::vec;
+
+const N1: NodeId = NodeId(1);
+const VOTER: u128 = 2;
+
+/// The `Hello` of a disk of n1.
+fn hello(disk: u128, incarnation: u64) -> Hello {
+    Hello {
+        levels: (1, 2),
+        node: N1,
+        nonce: DiskNonce(disk),
+        incarnation: Incarnation(incarnation),
+        bootstrapped: Some((ClusterId(7), vec![DiskNonce(1), DiskNonce(VOTER)])),
+        complete: true,
+        genesis: 0,
+        answer: false,
+    }
+}
+
+fn links() -> Links {
+    let (node, draft) = (NodeId(0), ConfigurationDraft { members: vec![NodeId(0), N1], ..Default::default() });
+    let configuration = Configuration::new(draft).unwrap();
+    let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
+    let identity = Identity { node, nonce, incarnation, promised: View::ZERO, genesis, bootstrapped, entered: None };
+    let epoch_config = EpochConfiguration::genesis(configuration.clone());
+    let options = Options { level: 2, ..Options::default() };
+    let mut links = Links::new(&NodeConfig { node, configuration, options }, &identity, &epoch_config);
+    links.connected.insert(N1);
+    links
+}
+
+fn refusal(links: &Links, hello: &Hello) -> Option<LinkRefusal> {
+    links.link_refusal(N1, hello, (2, Epoch::ZERO, Time(10)))
+}
+
+#[test]
+fn hello_is_refused_with_its_reason() {
+    let mut links = links();
+    links.record_hello(N1, &hello(VOTER, 5), Time::ZERO);
+    for (hello, why) in [
+        (Hello { levels: (2, 2), ..hello(VOTER, 5) }, None),
+        (Hello { levels: (3, 3), ..hello(VOTER, 5) }, Some(LinkRefusal::Version)),
+        (Hello { levels: (1, 1), ..hello(VOTER, 5) }, Some(LinkRefusal::Version)),
+        (Hello { genesis: 1, ..hello(VOTER, 5) }, Some(LinkRefusal::Genesis)),
+        (Hello { node: NodeId(2), ..hello(VOTER, 5) }, Some(LinkRefusal::Stranger)),
+        (Hello { bootstrapped: Some((ClusterId(8), vec![])), ..hello(VOTER, 5) }, Some(LinkRefusal::Cluster)),
+        (hello(VOTER, 4), Some(LinkRefusal::Incarnation)),
+        (hello(3, 1), Some(LinkRefusal::Taken(Epoch::ZERO))),
+        (Hello { bootstrapped: None, ..hello(3, 1) }, Some(LinkRefusal::Disk)),
+    ] {
+        assert_eq!(refusal(&links, &hello), why, "{hello:?}");
+    }
+    assert_eq!([2, 3].map(|level| links.is_older_than(N1, level)), [false, true]);
+}
+
+#[test]
+fn new_disk_takes_the_link_only_after_the_voter_was_absent() {
+    for (went_down_at, why) in [(10, None), (11, Some(LinkRefusal::Taken(Epoch::ZERO)))] {
+        let mut links = links();
+        links.record_hello(N1, &hello(VOTER, 1), Time::ZERO);
+        links.unlink(N1, Time(went_down_at));
+        assert_eq!(refusal(&links, &hello(3, 1)), why);
+    }
+}
+
+#[test]
+fn incarnations_of_the_voter_and_of_a_few_other_disks_are_remembered() {
+    let mut links = links();
+    let mut remembered_after = |disk| -> Vec<u128> {
+        links.record_hello(N1, &hello(disk, 1), Time::ZERO);
+        links.peer(N1).incarnations.keys().map(|disk| disk.0).collect()
+    };
+    let [.., remembered] = [VOTER, 4, 5, 6].map(&mut remembered_after);
+    assert_eq!(remembered, [VOTER, 4, 5, 6]);
+    assert_eq!(remembered_after(3), [VOTER, 3, 5, 6]);
+}
