@@ -6,7 +6,7 @@ use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
     Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span,
     StepObserver, Thrifty, journal,
-    message::{Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
+    message::{Admin, Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use iosdb_store::Store;
 use std::{
@@ -27,6 +27,7 @@ pub struct Cluster {
     client: ConnectionId,
     pub last_tag: u64,
     pub last_write: Option<ClientRequest>,
+    pub last_change: Option<Admin>,
     pub backup: Option<Backup>,
 }
 
@@ -120,7 +121,15 @@ impl Cluster {
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
         ram.queues_hellos = manual_hello;
-        let mut cluster = Self { ram, held_messages: Vec::new(), client, last_tag: 0, last_write: None, backup: None };
+        let mut cluster = Self {
+            ram,
+            held_messages: Vec::new(),
+            client,
+            last_tag: 0,
+            last_write: None,
+            last_change: None,
+            backup: None,
+        };
         if !manual_hello {
             cluster.ids().iter().try_for_each(|id| cluster.start(id))?;
         }

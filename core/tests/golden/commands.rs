@@ -9,7 +9,7 @@
 //! elect n0                                       n0 becomes the leader, while all other timers are paused
 //! register n0 | keep-alive n0 | close n0         opens | refreshes | closes the client's session
 //! put n0 k v | delete n0 k | cas n0 k old new    a write; requests joined by `&` arrive in one loop iteration
-//! put n0 k 40KiB [timeout=2s]                    writes a value of that size, with that client timeout
+//! put n0 k 40KiB [timeout=2s]                    writes a value of that size (KiB or B), with that client timeout
 //! inquire n0                                     the client asks whether the last write is pending
 //! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
@@ -22,6 +22,7 @@
 //! change n0 window=2 quorum=all-in lease=off     the client requests a configuration change
 //! change n0 disk=n1                              a change: the new disk connected as n1 takes over n1's vote
 //! change n0 add=n3 remove=n1 [force]             a change that adds and removes members
+//! change n0 again                                repeats the last change
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
@@ -88,6 +89,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "elect" => elect(cluster, node()?),
         "register" | "keep-alive" | "close" => send_session_request(cluster, name, node()?),
         "suggest" => suggest(cluster, node()?),
+        "change" if words.get(2) == Some(&"again") => send_last_change(cluster, node()?),
         "change" => change(cluster, node()?, &words[2..]),
         "transfer" => transfer_leadership(cluster, node()?, words.get(2).copied()),
         "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &words[2..], Sequence(0)),
@@ -316,8 +318,14 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
         }
         edited => edited.map_err(|error| error.to_string())?.ok_or("nothing would change")?,
     };
+    cluster.last_change = Some(Admin::ChangeMembers { change: Box::new(change), force });
+    send_last_change(cluster, id)
+}
+
+fn send_last_change(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
+    let change = cluster.last_change.clone().ok_or("there was no change")?;
     cluster.last_tag += 1;
-    cluster.ask(id, ClientRequest::new(cluster.last_tag, Admin::ChangeMembers { change: Box::new(change), force }));
+    cluster.ask(id, ClientRequest::new(cluster.last_tag, change));
     Ok(())
 }
 
@@ -337,8 +345,9 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
         _ => (Span::FOREVER, arguments),
     };
     let line = [&[verb], arguments].concat().join(" ");
-    let size = |word: &str| word.strip_suffix("KiB")?.parse::<usize>().ok();
-    let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size << 10));
+    let number_before = |word: &str, unit| word.strip_suffix(unit)?.parse::<usize>().ok();
+    let size = |word: &str| number_before(word, "KiB").map(|size| size << 10).or(number_before(word, "B"));
+    let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
     let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
     cluster.observer.ledger.record_request(&payload, line);
@@ -523,6 +532,11 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
     }
     if status.log_incomplete {
         line += " incomplete";
+    }
+    match node.lag() {
+        None => line += " repairing",
+        Some(0) => {}
+        Some(lag) => line += &format!(" lag={lag}"),
     }
     let launches: Vec<String> = node.report().launches.into_values().map(|launch| launch.machine).collect();
     if !launches.is_empty() {

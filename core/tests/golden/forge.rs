@@ -1,8 +1,8 @@
 //! Forged messages, as a non-member, a faulty member or a damaged link may produce them.
 
 use iosdb_core::{
-    Batch, Digest, DiskNonce, Incarnation, Index, NodeId, View,
-    message::{LinkRefusal, PeerMessage, Promise, SnapshotSeal},
+    Addresses, Batch, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Time, View,
+    message::{ForwardOptions, LinkRefusal, PeerMessage, PeerStatus, Probe, Promise, SnapshotSeal},
 };
 
 /// The words of a message: its kind, a view, and `key=value` pairs.
@@ -41,8 +41,7 @@ impl Words<'_> {
 /// Builds a message from the words of a script. Fields that are not given are zero.
 pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let words = Words(words);
-    // The nonce that matches an answer to its request. It is unrelated to the `DiskNonce` of `Refused`.
-    let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
+    let incarnation = Incarnation(words.number("incarnation"));
     let digest = Digest(words.number("digest"));
     let index = words.index("index");
     let view = words.view();
@@ -64,7 +63,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
         "Transfer" => PeerMessage::Transfer { view: view? },
         "Released" => PeerMessage::Released { view: view? },
         "Reject" => PeerMessage::Reject { view: view?, promised: words.promised() },
-        "Accepted" => PeerMessage::Accepted { view: view?, index, digest, incarnation: nonce.0 },
+        "Accepted" => PeerMessage::Accepted { view: view?, index, digest, incarnation },
         "Delegate" => PeerMessage::Delegate { view: view?, index, batch: Batch::noop(), commit_index: Index::ZERO },
         "Missing" => PeerMessage::Missing { view: view?, index, attempt: 0 },
         "SnapshotAsk" => PeerMessage::SnapshotAsk { above: index },
@@ -86,6 +85,28 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
                 .map(Box::new),
         },
         "Diverged" => PeerMessage::Diverged { index, state_hash: words.number("state") },
+        "ProbeAck" => PeerMessage::ProbeAck(Probe { incarnation, sent: Time::ZERO, chosen: index }),
+        "Standing" => PeerMessage::Standing(Box::new(PeerStatus {
+            disk: DiskNonce(0),
+            epoch: Epoch::ZERO,
+            commit_index: words.index("commit"),
+            wants_vote: false,
+            addresses: Addresses::default(),
+        })),
+        "Refused" => PeerMessage::Refused {
+            nonce: DiskNonce(u128::from(words.number("nonce"))),
+            incarnation,
+            why: LinkRefusal::Disk,
+        },
+        kind => return message_with_nonce(kind, &words),
+    })
+}
+
+/// Builds a request or an answer. Its nonce matches the two, and is unrelated to the `DiskNonce` of `Refused`.
+fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> {
+    let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
+    let (view, index) = (words.view(), words.index("index"));
+    Ok(match kind {
         "Fetch" => PeerMessage::Fetch { nonce, from: words.index("from"), to: words.index("to") },
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce },
@@ -95,11 +116,11 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             let (high, commit_index) = (words.index("high"), words.index("commit"));
             PeerMessage::HighWater { nonce, high, commit_index, view: words.promised() }
         }
-        "Refused" => PeerMessage::Refused {
-            nonce: DiskNonce(u128::from(words.number("nonce"))),
-            incarnation: nonce.0,
-            why: LinkRefusal::Disk,
-        },
+        "Forward" => {
+            let timeouts = vec![0; words.number("timeouts") as usize];
+            let forward_options = Box::new(ForwardOptions { view: view?, is_urgent: false, timeouts });
+            PeerMessage::Forward { nonce, batch: Batch::noop(), forward_options }
+        }
         kind => return Err(format!("a `{kind}` cannot be forged")),
     })
 }
