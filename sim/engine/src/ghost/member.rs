@@ -84,6 +84,8 @@ pub struct Volatile {
     /// An event number, not an index: the latest read index from a leader covers all reads that arrived before
     /// this event.
     pub read_index_received: u64,
+    /// For each peer: the incarnation whose `Hello` this member has accepted last.
+    pub verified_incarnations: BTreeMap<NodeId, Incarnation>,
     /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
     /// read, perhaps in another mode.
     reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,

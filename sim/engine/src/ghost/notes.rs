@@ -9,6 +9,7 @@ impl Ghost {
         match *note {
             Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
             Note::PreVoteStarted { .. } => self.check_eligible(node),
+            Note::Verified { peer, incarnation } => self.check_verified(node, peer, incarnation),
             Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
                 self.record_confirmed_reads(node)?;
@@ -101,6 +102,20 @@ impl Ghost {
         match self.closed_sessions.get(&session).filter(|closed_at| **closed_at <= applied) {
             None => Ok(()),
             Some(index) => Err((Oracle::Once, format!("{node} still has {session}, which was closed at {index}"))),
+        }
+    }
+
+    /// A member must not accept an earlier incarnation of a disk after a later one, because the earlier one may be an
+    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so peers that have had one are
+    /// exempt.
+    fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
+        self.checks.count(Oracle::Promise);
+        let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);
+        match last.filter(|last| incarnation < *last && !self.has_joined(peer)) {
+            None => Ok(()),
+            Some(last) => {
+                Err((Oracle::Promise, format!("{node} accepts incarnation {incarnation} of {peer} after {last}")))
+            }
         }
     }
 

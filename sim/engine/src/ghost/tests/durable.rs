@@ -75,6 +75,19 @@ fn detects_message_sent_before_incarnation_is_durable() {
 }
 
 #[test]
+fn detects_link_to_an_earlier_incarnation() {
+    for (incarnation, is_replaced, valid) in [(2, false, true), (1, true, true), (1, false, false)] {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.note(N0, Note::Verified { peer: N1, incarnation: Incarnation(2) });
+        if is_replaced {
+            test.ghost.on_disk_replaced(N1);
+        }
+        test.note(N0, Note::Verified { peer: N1, incarnation: Incarnation(incarnation) });
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "accepts incarnation 1") }
+    }
+}
+
+#[test]
 fn detects_new_acceptance_below_a_sent_promise() {
     for valid in [true, false] {
         let mut test = Fixture::with_leader(N0, N1, 1);
