@@ -20,7 +20,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
         // Checked in the seeds that take a backup, request a change, or end with a drill.
-        Oracle::Restore => 3.0,
+        Oracle::Restore | Oracle::Requests => 3.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 1.2,
         _ => 70.0,

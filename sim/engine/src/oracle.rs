@@ -122,6 +122,8 @@ oracles! {
     Change = "change",
     /// A member with a wrong state stops soon after the next comparison of the states, and no other member stops.
     Divergence = "divergence",
+    /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
+    Requests = "requests",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.

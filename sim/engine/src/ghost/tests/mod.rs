@@ -242,7 +242,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     assert_eq!(test.ghost.execution_order(), [executed]);
     assert_eq!(test.ghost.chosen_prefix(), Index(1));
     for (oracle, count) in test.ghost.checks().iter() {
-        let procedure_oracles = [Oracle::Audit, Oracle::Restore, Oracle::Change, Oracle::Divergence];
+        let procedure_oracles = [Oracle::Audit, Oracle::Restore, Oracle::Change, Oracle::Divergence, Oracle::Requests];
         let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
         let outside_ghost = world_oracles.contains(&oracle)
             || matches!(oracle, Oracle::Wakeup | Oracle::Etcd)

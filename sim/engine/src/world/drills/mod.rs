@@ -10,6 +10,7 @@
 
 mod change;
 mod divergence;
+mod requests;
 mod restore;
 
 pub(super) use restore::{Backup, filter_backup};
@@ -19,22 +20,25 @@ use crate::{
     choice::Stream,
     coverage::Mark,
     oracle::Oracle,
-    scenario::Cluster,
+    scenario::{Cluster, MessageKind, event::Subject},
     subject::{AnyService, Random},
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, Input, Node, NodeConfig, NodeId, NodeSet, NodeStep, Options, Output,
-    Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId, Span, StepObserver,
+    Configuration, ConfigurationDraft, ConnectionId, Fault, Input, Node, NodeConfig, NodeId, NodeSet, NodeStep,
+    Options, Output, Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId, Span,
+    StepObserver,
     audit::{self, AuditResult, Inconsistency},
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
 };
 use iosdb_store::Operation;
+use std::collections::BTreeSet;
 
 /// Probabilities, per million, of the drills. A restore needs a run that has produced a backup.
 const RESTORE_PPM: u32 = 100_000;
 const CHANGE_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
+const REQUESTS_PPM: u32 = 50_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -62,6 +66,10 @@ impl World {
         if let Some(mut random) = draw(DIVERGENCE_PPM, 2) {
             let options = self.draw_options(&mut random);
             self.record_drill(Oracle::Divergence, divergence::run(&self.scenario.cluster, options, &mut random));
+        }
+        if let Some(mut random) = draw(REQUESTS_PPM, 3) {
+            let options = self.draw_options(&mut random);
+            self.record_drill(Oracle::Requests, requests::run(options, &mut random));
         }
     }
 
@@ -109,6 +117,8 @@ struct Observer {
     /// The members that a leader has told to stop, because their state differs.
     told_to_stop: NodeSet,
     has_used_disk: bool,
+    sent_kinds: BTreeSet<MessageKind>,
+    responses: Vec<(ConnectionId, ClientResponse)>,
 }
 
 impl StepObserver for Observer {
@@ -116,9 +126,13 @@ impl StepObserver for Observer {
         for output in step.outputs {
             match output {
                 Output::Fence(fault) => self.faults.push((step.node, fault.clone())),
-                Output::Send { to, message: PeerMessage::Diverged { .. } } => {
-                    self.told_to_stop = self.told_to_stop.union(*to)
+                Output::Send { to, message } => {
+                    self.sent_kinds.insert(Subject::of(message).kind);
+                    if let PeerMessage::Diverged { .. } = message {
+                        self.told_to_stop = self.told_to_stop.union(*to);
+                    }
                 }
+                Output::Reply { connection, response } => self.responses.push((*connection, response.clone())),
                 Output::Disk { .. } => self.has_used_disk = true,
                 _ => {}
             }

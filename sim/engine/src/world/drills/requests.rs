@@ -1,0 +1,145 @@
+//! Clients send requests to the members of a cluster without faults. In a run, retries and fallbacks hide a member that
+//! serves nobody, or serves only slowly. Here no request is retried. The guarantees:
+//!
+//! - A member that waits for the bootstrap reports that, and refuses commands.
+//! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.
+//! - A follower refers a client to the leader if and only if it neither forwards nor serves the request. No other
+//!   request is refused, and every read sees the writes that were acknowledged before it.
+//! - An idle cluster only sends heartbeats and replicates log time.
+//! - A follower that shuts down refuses every pending request.
+//!
+//! The bound on the time holds because links and disks are instant. A request waits only for the batching delay, and
+//! for the heartbeat that tells a follower the commit index.
+
+use super::{Drill, MEMBERS_MAX, POLL_INTERVAL, configuration_of, encode};
+use crate::{
+    scenario::MessageKind,
+    subject::{AnyService, Random},
+};
+use iosdb_core::{
+    ConnectionId, Delegate, Input, NodeId, Options, Participant, QuorumSpec, Revision, Sequence, SessionId, Span,
+    audit::{self, AuditResult, Inconsistency},
+    message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
+};
+use iosdb_store::Operation;
+
+const ROUNDS: u64 = 6;
+const REQUESTS_PER_ROUND: u64 = 5;
+const IDLE_MESSAGES: [MessageKind; 6] = [
+    MessageKind::Heartbeat,
+    MessageKind::HeartbeatAck,
+    MessageKind::Delegate,
+    MessageKind::Accept,
+    MessageKind::Accepted,
+    MessageKind::Chosen,
+];
+
+/// A request that was sent on a connection of its own.
+struct SentRequest {
+    member: NodeId,
+    connection: ConnectionId,
+    /// `None` for a write.
+    read_mode: Option<ReadMode>,
+}
+
+pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
+    options.participant = *random.pick(&[Participant::Redirect, Participant::Forward]);
+    options.delegate = *random.pick(&[Delegate::None, Delegate::Rotate(2), Delegate::Forwarder]);
+    (options.participant_read, options.explicit_commit) = (true, random.below(2) == 0);
+    let size = 2 + random.below(u64::from(MEMBERS_MAX) - 1) as u8;
+    let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
+    bootstrap(&mut drill)?;
+    let (mut revision, _) = drill.write(&[Operation::put(b"key", b"value")])?;
+    let (leader, (session, _)) = (drill.leader()?.status().node, drill.session.expect("the write has opened one"));
+
+    for round in 1..=ROUNDS {
+        let members = [0, 1].map(|_| NodeId(random.below(size.into()) as u8));
+        let mut requests = send_round(&mut drill, random, (session, round), &members);
+        let SentRequest { member, connection, .. } = requests.swap_remove(random.below(REQUESTS_PER_ROUND) as usize);
+        drill.cluster.step(member, Input::ClientClosed { connection });
+        drill.cluster.run_for(drill.cluster.options.heartbeat + POLL_INTERVAL);
+        let earlier_revision = revision;
+        for request in &requests {
+            revision = revision.max(check_response(&drill, request, leader, earlier_revision)?);
+        }
+    }
+
+    drill.cluster.observer.sent_kinds.clear();
+    drill.run_for_timeouts(2);
+    let needless = drill.cluster.observer.sent_kinds.iter().find(|kind| !IDLE_MESSAGES.contains(kind));
+    audit::compare("needless message of an idle cluster", needless, None)?;
+
+    let follower = NodeId((leader.0 + 1) % size);
+    let requests = send_round(&mut drill, random, (session, ROUNDS + 1), &[follower]);
+    drill.cluster.step(follower, Input::Shutdown);
+    for request in &requests {
+        let is_refused = matches!(response_to(&drill, request)?, ClientResponse::Refused { .. });
+        audit::require(is_refused, "a follower serves a request without its peers")?;
+    }
+    drill.audit()
+}
+
+/// Starts the first member alone, and then the others.
+fn bootstrap(drill: &mut Drill) -> AuditResult {
+    let first = NodeId(0);
+    drill.start(first, AnyService::default())?;
+    let role = drill.cluster.node(first).map(|node| node.status().role);
+    audit::compare("role before the bootstrap", role, Some(Role::Bootstrapping))?;
+    let response = drill.cluster.request(first, ClientRequest::new(1, Body::Register));
+    let is_refused = matches!(response, Some(ClientResponse::Refused { refusal: Refusal::NotReady, .. }));
+    audit::require(is_refused, &format!("a registration before the bootstrap is answered with {response:?}"))?;
+    drill.cluster.ids().without(first).iter().try_for_each(|id| drill.start(id, AnyService::default()))
+}
+
+/// Sends random requests to some of `members`. No message between members is delivered meanwhile.
+fn send_round(
+    drill: &mut Drill,
+    random: &mut Random,
+    (session, round): (SessionId, u64),
+    members: &[NodeId],
+) -> Vec<SentRequest> {
+    let first = round * REQUESTS_PER_ROUND;
+    let send = |number| {
+        let connection = ConnectionId(random.pick(&[0, ConnectionId::FIRST_LOCAL]) + number);
+        let read_mode = *random.pick(&[None, Some(ReadMode::Leader), Some(ReadMode::Participant)]);
+        let body = match read_mode {
+            Some(mode) => Body::Read { mode, payload: encode(&[Operation::get(b"key")]) },
+            None => {
+                let (sequence, payload) = (Sequence(number), encode(&[Operation::put(b"key", b"value")]));
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload }
+            }
+        };
+        let member = *random.pick(members);
+        drill.cluster.step(member, Input::Client { connection, request: ClientRequest::new(number, body) });
+        SentRequest { member, connection, read_mode }
+    };
+    (first..first + REQUESTS_PER_ROUND).map(send).collect()
+}
+
+fn response_to<'a>(drill: &'a Drill, request: &SentRequest) -> Result<&'a ClientResponse, Inconsistency> {
+    let responses = drill.cluster.observer.responses.iter().filter(|(connection, _)| *connection == request.connection);
+    match responses.collect::<Vec<_>>()[..] {
+        [(_, response)] => Ok(response),
+        ref all => Err(Inconsistency(format!("{} sends {} responses to a request", request.member, all.len()))),
+    }
+}
+
+/// Checks the response to a request that was sent after `earlier_revision` was known. Returns the response's revision.
+fn check_response(
+    drill: &Drill,
+    request: &SentRequest,
+    leader: NodeId,
+    earlier_revision: Revision,
+) -> Result<Revision, Inconsistency> {
+    let SentRequest { member, connection, read_mode } = *request;
+    let forwards = drill.cluster.options.participant == Participant::Forward || connection.is_local();
+    let serves = member == leader || forwards || read_mode == Some(ReadMode::Participant);
+    match *response_to(drill, request)? {
+        ClientResponse::Written { revision, .. } if serves && revision > earlier_revision => Ok(revision),
+        ClientResponse::Read { revision, .. } if serves && revision >= earlier_revision => Ok(revision),
+        ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(to) }, .. } if !serves && to == leader => {
+            Ok(earlier_revision)
+        }
+        ref other => Err(Inconsistency(format!("{member} answers with {other}, while {leader} leads"))),
+    }
+}
