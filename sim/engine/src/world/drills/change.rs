@@ -3,7 +3,7 @@
 //! - The change alters what the operator has asked for, and nothing else.
 //! - The leader accepts the change if and only if the reachable members contain both new quorums, and the new disk is
 //!   up to date. Without `force`, these members must contain both quorums even without the new disk.
-//! - A refused change has no effect.
+//! - A refused change has no effect. The repetition of an accepted change succeeds, and has no further effect.
 //! - From the moment at which an accepted change is shown as done, the cluster needs no removed disk. Without `force`
 //!   the cluster does not need the new disk either. No acknowledged write is lost.
 
@@ -13,8 +13,8 @@ use crate::{
     subject::{AnyService, Random},
 };
 use iosdb_core::{
-    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, Input, NodeId, NodeSet,
-    Options, QuorumSpec, Setting,
+    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, FIRST_LEVEL, Input,
+    NEWEST_LEVEL, NodeId, NodeSet, Options, QuorumSpec, Setting,
     audit::{self, AuditResult, Inconsistency},
     journal,
     message::{Admin, ClientRequest, ClientResponse},
@@ -43,6 +43,7 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let (quorum, window) = (random.pick(&quorums[..]).clone(), 1 + random.below(4));
     let quorum = if random.below(2) == 0 { quorum } else { QuorumSpec::Majority };
     edit.settings = vec![Setting::Quorum(quorum.clone()), Setting::Window(window)];
+    edit.level = *random.pick(&[FIRST_LEVEL, NEWEST_LEVEL]);
     let members = members.union(edit.add).difference(edit.remove);
     let old_draft = drill.cluster.configuration.draft().clone();
     let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window, ..old_draft };
@@ -57,7 +58,7 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let survivors = members.intersection(healthy).difference(if is_forced { NodeSet::EMPTY } else { joined });
     let is_safe = joined.difference(healthy).is_empty() && quorums.phase1(survivors) && quorums.phase2(survivors);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: is_forced });
-    drill.cluster.step(leader, Input::Client { connection: ConnectionId(1), request });
+    drill.cluster.step(leader, Input::Client { connection: ConnectionId(1), request: request.clone() });
     let response = drill.cluster.last_response.take();
     let is_accepted = matches!(response, Some(ClientResponse::Done { .. }));
     let description =
@@ -71,6 +72,10 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     }
     drill.run_for_timeouts(2);
     drill.write(&[Operation::put(b"third", b"value")])?;
+    if is_accepted {
+        let response = drill.request(request.body)?;
+        audit::require(matches!(response, ClientResponse::Done { .. }), "the repetition of a change is refused")?;
+    }
     let leader = drill.leader()?;
     audit::compare("epoch", leader.epoch(), Epoch(is_accepted.into()))?;
     audit::require(!is_accepted || leader.in_force().draft == draft, "another configuration is in force")?;
