@@ -36,12 +36,15 @@ use crate::{
     message::PromiseEntry,
     options::Options,
     quorum::QuorumSystem,
-    replica::choice::{Answer, decide, rules_out_later_entries},
+    replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     service::{Machine, Service},
     time::Time,
 };
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::fmt;
+
+/// A phase 1 quorum of disks may no longer exist, so recovery trusts that no disk has ignored a sync.
+const REQUIRED_REPORTS: RequiredReports = RequiredReports::OneOfEachPhase2Quorum;
 
 /// The content of one disk whose member is stopped.
 #[derive(Clone, Debug)]
@@ -209,7 +212,9 @@ impl<S: Service> Recovery<S> {
             Some((_, batch)) => batch.clone(),
             None => {
                 let quorums = history.epoch_after(machine.applied()).configuration.quorums();
-                let batch = decide(index, quorums, self.known_commit_index, &self.voters, None).batch()?.clone();
+                let batch = decide(index, quorums, REQUIRED_REPORTS, self.known_commit_index, &self.voters, None)
+                    .batch()?
+                    .clone();
                 let is_certain = || {
                     holds_without_conflict(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index)
                 };
@@ -244,7 +249,8 @@ impl<S: Service> Recovery<S> {
     /// cannot have chosen any later entry.
     pub fn is_complete(&self) -> bool {
         let Some((machine, _)) = &self.state else { return false };
-        let has_no_later_entries = self.quorums().is_some_and(|quorums| rules_out_later_entries(quorums, &self.voters));
+        let has_no_later_entries =
+            self.quorums().is_some_and(|quorums| rules_out_later_entries(quorums, REQUIRED_REPORTS, &self.voters));
         machine.applied().next() >= self.end && self.declared_lost.is_empty() && has_no_later_entries
     }
 

@@ -166,6 +166,16 @@ impl QuorumSystem {
         self.phase1.has_quorum(self.members, nodes)
     }
 
+    /// Whether every phase 1 quorum shares at least two members with every phase 2 quorum.
+    pub(crate) fn overlap_in_two_members(&self) -> bool {
+        if let (QuorumRule::Count(phase1), QuorumRule::Count(phase2)) = (&self.phase1, &self.phase2) {
+            return usize::from(phase1 + phase2) >= self.members.len() + 2;
+        }
+        let shares_only = |phase2, member| self.has_phase1_quorum(self.members.difference(phase2).with(member));
+        let mut phase2_quorums = self.members.subsets().filter(|set| self.has_phase2_quorum(*set));
+        !phase2_quorums.any(|phase2| phase2.iter().any(|member| shares_only(phase2, member)))
+    }
+
     /// The number of members in the smallest phase 2 quorum.
     pub fn smallest_phase2_quorum(&self) -> usize {
         match &self.phase2 {

@@ -19,6 +19,8 @@ fn check_quorums(spec: &QuorumSpec, n: u8) {
     assert!(!phase1.is_empty() && !phase2.is_empty(), "{spec} of {n} has quorums");
     let smallest = phase2.iter().map(|set| set.len()).min();
     assert_eq!(Some(system.smallest_phase2_quorum()), smallest, "{spec} of {n}");
+    let overlap = phase1.iter().flat_map(|q1| phase2.iter().map(|q2| q1.intersection(*q2).len())).min();
+    assert_eq!(system.overlap_in_two_members(), overlap >= Some(2), "{spec} of {n}");
     for q1 in &phase1 {
         for q2 in &phase2 {
             assert!(!q1.intersection(*q2).is_empty(), "{spec} of {n}: {q1} does not intersect {q2}");

@@ -37,9 +37,14 @@
 //! # Disks that ignore syncs
 //! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
 //! survives that if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
-//! proof needs to know what that member has accepted at k, and the member may have compacted k away. Members therefore
-//! report the digests of the last batches that they have compacted since their start. If such a digest is known, only a
-//! batch with that digest is the decision.
+//! proof needs to know what that member has accepted at k, so the member must be outside M. Where each pair of quorums
+//! shares two members, as majorities of an even number of members do, a candidate therefore has a second condition. It
+//! waits, or installs a snapshot, unless the members outside M contain a phase 1 quorum. If all members have answered
+//! and none can send a snapshot of k, then waiting reveals nothing more, and rule 3 alone applies. Without this
+//! exception, one damaged disk would stop a cluster of two members permanently.
+//!
+//! Members also report the digests of the last batches that they have compacted since their start. If such a digest is
+//! known, only a batch with that digest is the decision.
 
 use crate::{
     batch::Batch,
@@ -62,6 +67,8 @@ pub struct Answer {
     pub commit_index: Index,
     /// Whether the member's log is incomplete: it cannot identify every record that it lost.
     pub loss: bool,
+    /// Whether the member has asked for a snapshot since it answered. Such a member has no snapshot to send.
+    pub has_lost_state: bool,
     pub entries: BTreeMap<Index, PromiseEntry>,
     /// Whether all chunks have arrived.
     pub complete: bool,
@@ -92,11 +99,35 @@ impl Decision {
     }
 }
 
+/// The members that must hide no acceptance, before anything is concluded from the absence of one.
+#[derive(Clone, Copy, Debug)]
+pub enum RequiredReports {
+    /// Enough if no disk has ignored a sync.
+    OneOfEachPhase2Quorum,
+    /// Tolerates disks that ignore syncs. It applies as long as a missing answer or a snapshot can reveal more.
+    Phase1Quorum,
+}
+
+impl RequiredReports {
+    /// What a candidate requires. If two quorums share only one member, no rule can tolerate that member's false syncs.
+    pub fn for_election(quorums: &QuorumSystem) -> Self {
+        if quorums.overlap_in_two_members() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
+    }
+
+    fn are_present(self, quorums: &QuorumSystem, hiding: NodeSet, can_learn_more: bool) -> bool {
+        match self {
+            Self::Phase1Quorum if can_learn_more => quorums.has_phase1_quorum(quorums.members().difference(hiding)),
+            Self::Phase1Quorum | Self::OneOfEachPhase2Quorum => !quorums.has_phase2_quorum(hiding),
+        }
+    }
+}
+
 /// Decides index `k` from the complete answers. Everything up to `known_chosen` was chosen before `Prepare` was sent.
 /// `fetched` is a batch fetched for `k`, because an answer may carry only the digest.
 pub fn decide(
     k: Index,
     quorums: &QuorumSystem,
+    required: RequiredReports,
     known_chosen: Index,
     answers: &BTreeMap<NodeId, Answer>,
     fetched: Option<&Batch>,
@@ -132,7 +163,8 @@ pub fn decide(
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
-    let mut hiding = quorums.members().difference(complete_answers().map(|(node, _)| *node).collect());
+    let silent = silent_members(quorums, answers);
+    let mut hiding = silent;
     for (node, answer) in complete_answers() {
         let entry = answer.entries.get(&k);
         let lost = answer.loss && !entry.is_some_and(|entry| entry.certain);
@@ -146,7 +178,8 @@ pub fn decide(
     let compacted = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
     // If a member knows the digest of the committed batch, and nobody holds that batch, no other batch may be proposed.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
-    let hides = is_lost || quorums.has_phase2_quorum(hiding);
+    let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_below && !answer.has_lost_state);
+    let hides = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());
     match highest {
         _ if hides => compacted.map_or(Decision::Wait, Decision::Install),
         Some((_, digest)) if k <= known_chosen => with_batch(Decision::Committed, digest),
@@ -158,10 +191,19 @@ pub fn decide(
 
 /// Whether nothing can be chosen beyond the last index in any answer. Only members that did not answer, or cannot
 /// identify every lost record, could hide something there.
-pub fn rules_out_later_entries(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> bool {
+pub fn rules_out_later_entries(
+    quorums: &QuorumSystem,
+    required: RequiredReports,
+    answers: &BTreeMap<NodeId, Answer>,
+) -> bool {
     let clear: NodeSet =
         answers.iter().filter(|(_, answer)| answer.complete && !answer.loss).map(|(node, _)| *node).collect();
-    !quorums.has_phase2_quorum(quorums.members().difference(clear))
+    required.are_present(quorums, quorums.members().difference(clear), !silent_members(quorums, answers).is_empty())
+}
+
+/// The members without a complete answer.
+fn silent_members(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> NodeSet {
+    quorums.members().difference(answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
 }
 
 #[cfg(test)]

@@ -321,6 +321,7 @@ impl Replica {
             let promised = self.promised;
             self.higher_promise_seen(turn, promised);
         }
+        self.peer_has_lost_state(turn, from);
     }
 
     /// Offers the newest snapshot to a peer that needs compacted entries.

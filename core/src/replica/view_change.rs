@@ -53,7 +53,7 @@
 
 use super::{
     Replica, Role,
-    choice::{Answer, Decision, decide, rules_out_later_entries},
+    choice::{Answer, Decision, RequiredReports, decide, rules_out_later_entries},
     jitter,
     leader::Leader,
     omitted::Omitted,
@@ -393,6 +393,16 @@ impl Replica {
         }
     }
 
+    /// Stops waiting for the snapshot of a peer that has lost its state.
+    pub(super) fn peer_has_lost_state(&mut self, turn: &mut Turn, peer: NodeId) {
+        if let Role::Candidate(candidate) = &mut self.role
+            && let Some(answer) = candidate.answers.get_mut(&peer)
+        {
+            answer.has_lost_state = true;
+            self.conclude_promises(turn);
+        }
+    }
+
     /// Becomes the leader if the answers so far decide every index.
     pub(super) fn conclude_promises(&mut self, turn: &mut Turn) {
         let Role::Candidate(candidate) = &self.role else { return };
@@ -405,13 +415,14 @@ impl Replica {
         let complete: NodeSet = answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect();
         let end = answers.values().filter(|answer| answer.complete).map(|answer| answer.end).max().expect("own answer");
         let quorums = self.configuration.quorums();
+        if !quorums.has_phase1_quorum(complete) {
+            return;
+        }
+        let required = RequiredReports::for_election(quorums);
         let (mut plan, mut wanted) = (VecDeque::new(), BTreeMap::new());
         let mut index = self.log.commit_index().next();
         while index < end {
-            if !quorums.has_phase1_quorum(complete) {
-                return;
-            }
-            match decide(index, quorums, known_chosen, &answers, self.fetched_batches.get(&index)) {
+            match decide(index, quorums, required, known_chosen, &answers, self.fetched_batches.get(&index)) {
                 Decision::Wait => return,
                 Decision::Install(node) => {
                     self.commits.note_chosen(answers[&node].compacted_below);
@@ -425,7 +436,7 @@ impl Replica {
         if !wanted.is_empty() {
             return self.fetch_omitted(turn, wanted);
         }
-        if quorums.has_phase1_quorum(complete) && rules_out_later_entries(quorums, &answers) {
+        if rules_out_later_entries(quorums, required, &answers) {
             self.start_leading(turn, view, plan);
         }
     }
@@ -440,6 +451,7 @@ impl Replica {
             compacted_below: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
             loss: self.incomplete_log.is_some(),
+            has_lost_state: self.has_lost_state(),
             entries: entries.collect(),
             complete: true,
         }
