@@ -264,15 +264,14 @@ mod tests {
 
     #[test]
     fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
-        let mut path = Path::new();
-        path.run(2_500_000, Span::millis(1));
-        let Path { mut window, now, sent, .. } = path;
-        window.acknowledge(now, sent);
-        let estimate = window.time_for(1 << 20).unwrap();
-        window.send(now, sent + 1, 100);
-        window.acknowledge(now + Span::millis(100), sent + 1);
+        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
+        let at = |millis| Time::ZERO + Span::millis(millis);
+        window.send(at(0), 1, INITIAL_WINDOW);
+        window.acknowledge(at(50), 1);
+        window.send(at(50), 2, 100);
+        window.acknowledge(at(250), 2);
         assert!(window.capacity() < 2 * WINDOW_MIN);
-        assert_eq!(window.time_for(1 << 20), Some(estimate));
+        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(50)));
     }
 
     #[test]
