@@ -1,7 +1,7 @@
-//! Audits: every counter and index that is maintained incrementally is computed from scratch, and compared.
+//! An audit recomputes incrementally maintained counters and indexes, and compares the results with the stored values.
 //!
-//! A counter that leaks changes no reply until it reaches a limit, which may take weeks. An audit finds the leak at
-//! once. An audit takes time in proportion to the state, so it is meant for tests of a service or a driver:
+//! A counter that leaks affects no reply until the counter reaches a limit, which may take weeks. An audit finds the
+//! leak at once. An audit takes time in proportion to the state, so it is meant for tests of a service or a driver:
 //! [`Node::audit`](crate::Node::audit), [`Service::audit`](crate::service::Service::audit).
 
 use alloc::{format, string::String};

@@ -1,8 +1,8 @@
 //! Bounds on the size of a message, the work of a step and the memory of a node.
 //!
-//! The defaults suit every deployment, so `ios.toml` has no setting for them. They are values instead of constants
-//! because a small cluster with little data never reaches the defaults. The simulator lowers them, and then runs the
-//! code that continues, defers or refuses at each limit.
+//! The defaults suit every deployment, so `ios.toml` has no setting for them. The limits are fields instead of
+//! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits,
+//! and so runs the code that continues, defers or refuses at each limit.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,7 +52,7 @@ limits! {
     PromiseBytes promise_bytes = 4 << 10;
     /// Payload bytes in one answer with omitted batches; the last batch may exceed the limit.
     OmittedBytes omitted_bytes = 256 << 10;
-    /// Proposals that are retransmitted at once, the oldest first.
+    /// Proposals in one retransmission. The oldest proposals go first.
     ResendProposals resend_proposals = 16;
     /// How many indexes beyond its last entry a replica may store a batch. A replica that is further behind fetches
     /// first.
@@ -64,7 +64,7 @@ limits! {
     DiskBacklogBytes disk_backlog_bytes = 64 << 20;
     /// Log entries that are removed in one step.
     CompactEntries compact_entries = 4096;
-    /// Unacknowledged heartbeat rounds that a leader tracks. Further rounds do not renew its lease.
+    /// Unacknowledged heartbeat rounds that a leader tracks. Further rounds do not renew the leader's lease.
     LeaseRounds lease_rounds = 64;
     /// Bytes of the commands that wait to be proposed. The limit on their number alone would not bound memory.
     QueueBytes queue_bytes = 64 << 20;
@@ -92,9 +92,9 @@ limits! {
     Sessions sessions = 1 << 16;
     /// Bytes of the long replies that all sessions keep. All members must have the same value.
     CachedReplyBytes cached_reply_bytes = 64 << 20;
-    /// Once the replies of one batch have this many bytes, its remaining requests are refused without execution.
-    /// Otherwise a batch of reads of large values could need a thousand times its own size in memory. All members must
-    /// have the same value.
+    /// Once the replies of one batch have this many bytes, the batch's remaining requests are refused without
+    /// execution. Otherwise a batch of reads of large values could need a thousand times its own size in memory. All
+    /// members must have the same value.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
 }
 

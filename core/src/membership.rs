@@ -207,7 +207,8 @@ impl Roster {
             _ if epoch < change.epoch => ChangeProgress::Pending,
             true if change.disks.is_empty() || self.commit_index >= first => ChangeProgress::Done,
             true => ChangeProgress::Pending,
-            // Level and addresses prove nothing: a member that has lost its snapshot knows neither until its repair.
+            // A different level or address does not prove that the change is lost. A member that has lost its snapshot
+            // knows neither the level nor the addresses until it is repaired.
             false if epoch == change.epoch && !self.has_settings_and_disks_of(change) => ChangeProgress::Lost,
             false => ChangeProgress::Unknown,
         }

@@ -1,5 +1,5 @@
 //! Local settings of one node: timing, batching, journal layout and limits. Members of one cluster may differ in all of
-//! them. Cluster-wide settings are in [`crate::configuration`].
+//! them, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
     configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses, message::Launch,

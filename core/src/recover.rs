@@ -2,8 +2,8 @@
 //!
 //! The members that own the disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
 //! each disk is read as if its member were starting, and each index is decided by the rules that a candidate uses in
-//! phase 1 ([`choice`](crate::replica::choice)). The result is a state like that of a backup. That state bootstraps a
-//! new cluster ([`backup`](crate::backup)).
+//! phase 1 ([`choice`](crate::replica::choice)), except the rule for disks that ignore syncs. The result is a state
+//! like that of a backup. That state bootstraps a new cluster ([`backup`](crate::backup)).
 //!
 //! # Why nothing acknowledged is lost
 //! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the members
@@ -43,7 +43,7 @@ use crate::{
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::fmt;
 
-/// A phase 1 quorum of disks may no longer exist, so recovery trusts that no disk has ignored a sync.
+/// The surviving disks might not contain a phase 1 quorum, so recovery assumes that no disk has ignored a sync.
 const REQUIRED_REPORTS: RequiredReports = RequiredReports::OneOfEachPhase2Quorum;
 
 /// The content of one disk whose member is stopped.

@@ -50,8 +50,9 @@ pub(crate) struct SendWindow {
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
-    /// The rate of the last sample that loaded the bottleneck, unless slow start limited it. Admission control divides
-    /// by this rate, so a small flight that is slow neither lowers nor clears it.
+    /// The bottleneck's rate in bytes per second, from the last flight that filled half of the send window. `None` if
+    /// slow start limited that flight. Admission control estimates the queueing delay from this rate, so a smaller
+    /// flight may raise the rate, but never lowers or clears it.
     bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,

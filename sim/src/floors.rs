@@ -13,7 +13,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         Oracle::Etcd => 33.4,
-        // Checked only in seeds that put the cluster under load and lose no messages.
+        // Counted only in seeds that put the cluster under load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,
         Oracle::Goodput | Oracle::Memory => 0.7,
         // Checked only in a sample of the seeds, because these checks double the cost of a run.

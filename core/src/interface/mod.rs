@@ -110,7 +110,7 @@ impl Output {
         Self::put(out, || Output::Note(note));
     }
 
-    /// Reports that a limit is reached.
+    /// Emits [`Note::LimitReached`]. The function is cold, because a node rarely reaches a default limit.
     #[cold]
     pub(crate) fn put_limit(out: &mut Vec<Output>, limit: Limit) {
         out.push(Output::Note(Note::LimitReached(limit)));

@@ -687,14 +687,14 @@ impl Journal {
         self.staged_bytes + self.round_bytes() + unsealed
     }
 
-    /// `files` lists the files on the disk.
+    /// Checks the counters of records and bytes, and looks for leaked files. `files` lists the files on the disk.
     pub(crate) fn audit(&self, files: &[FileId]) -> AuditResult {
         let staged_bytes = self.staged.iter().map(|record| record.footprint() as usize).sum();
         audit::compare("staged bytes", self.staged_bytes, staged_bytes)?;
         audit::compare("appended records", self.appended, self.submitted + self.staged.len() as u64)?;
         audit::require(self.sealed <= self.synced && self.synced <= self.submitted, "a record has skipped a stage")?;
         audit::require(!self.is_volatile() || self.staged.is_empty(), "records wait for a disk that is never written")?;
-        // The count is reset when the round that writes the slots has completed.
+        // `unsealed_bytes` is reset only when the round that writes the slots completes.
         if !self.unsealed.is_empty() || self.round.is_none() {
             let unsealed_bytes = self.unsealed.iter().map(|header| (header.end() - header.offset) as usize).sum();
             audit::compare("unsealed bytes", self.unsealed_bytes, unsealed_bytes)?;

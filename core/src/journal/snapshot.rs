@@ -410,8 +410,8 @@ impl Journal {
 
     // ---- Reading.
 
-    /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or `reads_max` reads are
-    /// in progress.
+    /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or if `reads_max` reads
+    /// are in progress.
     pub fn read_block(&mut self, number: u64, reads_max: usize, out: &mut Vec<Output>) -> bool {
         let Some(seal) = self.snapshots.current.filter(|seal| number < seal.blocks()) else { return false };
         if self.snapshots.reads.len() >= reads_max {

@@ -491,8 +491,8 @@ impl<S: Service> Node<S> {
         self.replica.queued_bytes()
     }
 
-    /// Computes every counter and table from scratch, and compares it with the stored one: see [`audit`]. A driver
-    /// may audit between any two steps until the node has stopped. `files` lists the files on the node's disk.
+    /// Recomputes the node's counters and tables, and compares the results with the stored values: see [`audit`]. A
+    /// driver may audit between any two steps until the node has stopped. `files` lists the files on the node's disk.
     pub fn audit(&self, files: &[FileId]) -> AuditResult {
         let mut referenced = (self.replica.waiting_connections())
             .chain(self.ready_reads.connections())

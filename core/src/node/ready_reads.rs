@@ -41,7 +41,7 @@ struct SlowClient {
 #[derive(Debug)]
 pub(super) struct RefusedRead {
     pub read: Read,
-    /// The limit in bytes that is reached; `None` if the number of reads is at [`Options::reads_max`].
+    /// The byte limit that is reached, or `None` if only the number of reads is at [`Options::reads_max`].
     pub limit: Option<Limit>,
 }
 

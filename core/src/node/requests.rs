@@ -21,7 +21,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
-/// Each read is charged this many bytes of the step's limit, in addition to the length of its result.
+/// Each read counts as this many bytes against the step's limit, in addition to the length of its result.
 const ANSWER_BYTES_MIN: usize = 64;
 /// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
 const URGENT_BYTES_MAX: usize = 128 << 10;

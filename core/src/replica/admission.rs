@@ -564,7 +564,8 @@ impl Backlog {
         self.window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
     }
 
-    /// `in_flight` has the waiters of the commands that have left the queue and are not finished.
+    /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
+    /// have left the queue and are not finished.
     pub(super) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
         let queued = || self.urgent.iter().chain(&self.ordinary);
         audit::compare("queued bytes", self.bytes(), queued().map(|queued| queued.request.size()).sum())?;

@@ -24,7 +24,7 @@ use crate::{
 use alloc::{boxed::Box, collections::VecDeque};
 use core::mem;
 
-/// The largest gap that a replica leaves in its log, whatever its options.
+/// The largest gap that a replica leaves in its log. Options can only lower this limit.
 const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of

@@ -476,8 +476,8 @@ impl Replica {
         self.requests.backlog.bytes() + self.forwards.backlog.bytes()
     }
 
-    /// The connections that have a pending request. The commands that this replica has proposed are left out, because
-    /// they outlive their connection.
+    /// The connections that have a pending request. The commands that this replica has proposed are left out, because a
+    /// proposed command outlives its connection.
     pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = ConnectionId> {
         let reads = self.reads.iter().chain(self.quorum_reads.iter()).chain(self.index_requests.reads.iter());
         reads

@@ -414,8 +414,9 @@ impl Replica {
             Err(diverged) if coordinator == self.me && view.node == self.me => {
                 return self.stop_on_divergence(diverged);
             }
-            // A peer's proposal is not a commit, so it may contradict the log, even if this replica is its delegate. In
-            // that case a later view has overtaken the peer, and this replica has fetched that view's committed batch.
+            // A peer's proposal is not a commit, so it may contradict the log, even if this replica is the peer's
+            // delegate. In that case a later view has overtaken the peer, and this replica has fetched that view's
+            // committed batch.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {

@@ -267,7 +267,7 @@ count_methods! {
         fn fingerprint(&self) -> u64;
 
         /// Computes the fingerprint, the sizes and every index from scratch, and compares them with the stored values.
-        /// The simulator calls it between batches. A server never calls it.
+        /// The simulator calls this method between batches. A server never calls it.
         fn audit(&self) -> AuditResult {
             Ok(())
         }

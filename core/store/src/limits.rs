@@ -3,11 +3,12 @@
 /// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
 
-/// Limits that are part of the replicated behaviour: if one member had other values, replicas would diverge. Every
+/// Limits that are part of the replicated behaviour: if one member had different values, replicas would diverge. Every
 /// server uses the defaults. The simulator lowers them, because its data never reaches the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WorkLimits {
-    /// Bytes of entries in one reply. A watch that includes previous entries gets a larger revision in fragments.
+    /// Bytes of entries in one reply. If a watch asks for previous entries, a revision whose events exceed this size is
+    /// sent in fragments.
     pub reply_bytes: usize,
     /// Keys that one range visits, unless it only counts or must be sorted. This keeps other requests from waiting
     /// behind a long read. A reply that hits the limit includes the key at which to continue.

@@ -102,7 +102,8 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     })
 }
 
-/// Builds a request or an answer. Its nonce matches the two, and is unrelated to the `DiskNonce` of `Refused`.
+/// Builds a request or an answer. The nonce pairs an answer with its request, and is unrelated to the `DiskNonce` of
+/// `Refused`.
 fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> {
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
     let (view, index) = (words.view(), words.index("index"));

@@ -25,7 +25,8 @@ pub struct Limits {
     pub output_bytes_max: usize,
     /// Once a session has this many requests in flight, further requests use the next session.
     pub session_requests_max: usize,
-    /// Maximum number of sessions, not counting the one for urgent requests. When all are full, requests are refused.
+    /// Maximum number of sessions, not counting the one for urgent requests. When all sessions are full, requests are
+    /// refused.
     pub sessions_max: usize,
     /// Maximum number of leases refreshed by one request.
     pub refresh_batch_max: usize,

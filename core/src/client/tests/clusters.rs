@@ -190,7 +190,7 @@ fn unconfirmed_member_gets_no_requests_and_is_ignored() {
         > e1 says o1 read
           o1 done at 9: v
     "#]]);
-    // The client remembers the foreign answer from before its choice, and reports it when its own cluster is down.
+    // The client remembers that a0 belongs to another cluster, and reports this fact when its own cluster is down.
     harness.down(1).read(2).advance_time(Span::secs(10));
     assert!(harness.script.contains("in time; a0 belongs to cluster"), "{}", harness.script);
 }

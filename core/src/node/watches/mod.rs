@@ -44,7 +44,7 @@ const BYTES_MAX: usize = 256 << 20;
 const WATCH_OVERHEAD_BYTES: usize = 400;
 /// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
 const EVENT_BYTES_MAX: usize = ClientResponse::FRAME_MAX - 1024;
-/// Each watch that is served is charged this many bytes of the step's limit, even if it has no events.
+/// Each served watch counts as this many bytes against the step's limit, even if the watch has no events.
 const SERVE_COST_BYTES: usize = 128;
 /// A watch that is still behind after being served is charged this many extra bytes, because it has scanned many
 /// changes.

@@ -27,7 +27,7 @@
 //! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
-//! **Brief replies.** Once that budget is used up, a long reply is still delivered, but only its
+//! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
 //! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
 //! that it was executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A
@@ -179,7 +179,7 @@ impl<S: Service> Machine<S> {
         }
     }
 
-    /// Replaces the default limits of a state without sessions.
+    /// Replaces the default limits. The state must not have any sessions yet.
     pub fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }

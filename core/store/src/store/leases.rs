@@ -166,7 +166,8 @@ impl Leases {
         }
     }
 
-    /// `attached` has the key of every entry that refers to a lease.
+    /// Checks the keys, expiries and hash of the leases. `attached` has the lease and the key of every entry that
+    /// refers to a lease.
     pub fn audit(&self, attached: BTreeSet<(LeaseId, &Key)>, has_snapshot: bool) -> AuditResult {
         let leases = || self.leases.iter();
         let keys = leases().flat_map(|(id, lease)| lease.keys.iter().map(|key| (*id, key)));

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 /// What a lowered limit costs. The cost decides which runs can afford the limit and still finish in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
-    /// More steps or shorter messages, but no time.
+    /// More steps or shorter messages, but no additional time.
     Nothing,
     /// More round trips between members.
     RoundTrips,
@@ -18,7 +18,7 @@ pub enum Cost {
     SessionExpiry,
     /// More round trips between a watching client and its member.
     WatchRoundTrips,
-    /// Replies of the store are shortened or refused. Only random requests and random etcd calls expect that.
+    /// Replies of the store are shortened or refused. Only random requests and random etcd calls tolerate such replies.
     ShortReplies,
     /// Etcd calls are refused.
     RefusedCalls,
@@ -45,7 +45,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("promise_entries", 1..=8, Cost::RoundTrips),
     limit("promise_bytes", 1..=256, Cost::RoundTrips),
     limit("omitted_bytes", 1..=256, Cost::RoundTrips),
-    // Added to the widest window: a candidate must be able to recover all uncommitted entries.
+    // The value is added to the widest window, because a candidate must be able to recover all uncommitted entries.
     limit("log_gap_entries", 1..=8, Cost::RoundTrips),
     limit("snapshot_reads", 1..=1, Cost::RoundTrips),
     limit("resend_proposals", 1..=4, Cost::Retransmissions),
@@ -66,7 +66,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Refusals),
     limit("client_in_flight", 1..=4, Cost::Refusals),
     limit("client_operations", 2..=8, Cost::Refusals),
-    // Added to the number of clients, minus one. So there is no room for a restarted client's second session.
+    // The limit becomes the number of clients, so there is no room for a restarted client's second session.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
     // The lowest values of these limits leave room for an operation on one key.
@@ -83,9 +83,9 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_output_bytes_max", 32..=512, Cost::Segments),
     limit("gateway_session_requests_max", 1..=3, Cost::Sessions),
     limit("gateway_sessions_max", 1..=2, Cost::RefusedCalls),
-    // Added to two calls for each etcd client, minus one: a client needs its watch stream and one more call.
+    // The lowest value allows two calls for each etcd client: its watch stream and one more call.
     limit("gateway_calls_max", 1..=3, Cost::RefusedCalls),
-    // The lowest value leaves room for an operation on one key. Clients with watches get more.
+    // The lowest value leaves room for an operation on one key. Runs with watch requests get a higher limit.
     limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
 ];

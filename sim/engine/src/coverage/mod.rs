@@ -109,7 +109,7 @@ marks! {
     TransferFromUnreachableLeader = "transfer_from_silenced",
     /// A leader is asked to hand over after a change of the configuration is chosen, and before its epoch ends.
     TransferDuringChange = "transfer_during_change",
-    /// A member enters a new epoch while a member repairs its log or waits for a snapshot of its lost state.
+    /// A member enters a new epoch while any member repairs its log or waits for a snapshot of its lost state.
     ChangeDuringRepair = "change_during_repair",
     /// A member sends the events of one revision in several messages.
     RevisionFragmented = "revision_fragmented",

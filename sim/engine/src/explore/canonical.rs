@@ -37,7 +37,8 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
 ];
 /// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const IGNORED_FIELDS_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
-/// The field that counts heartbeats. Their answers are explored only if clients read.
+/// The field that counts heartbeats. The field matters only if clients read, because answers to heartbeats are not
+/// explored otherwise.
 const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.

@@ -53,7 +53,8 @@ pub enum Event {
     Request,
     /// A client sends a linearizable read.
     Read {
-        /// The highest index that any member has executed by now. A client may have seen its result.
+        /// The highest index that any member has executed by now. The read must reflect this index, because a client
+        /// may have seen its result.
         must_see: Index,
     },
     /// The disk completes all operations in progress, and any follow-up operations.
@@ -464,8 +465,8 @@ impl ExploredMember {
         }
     }
 
-    /// Sends a quorum read if the members serve those, and otherwise a leader read. A read that is refused at once does
-    /// not count.
+    /// Sends a quorum read if the member serves quorum reads, and otherwise a leader read. A read that is answered or
+    /// refused at once does not count against the bound on reads.
     fn read(&mut self, must_see: Index, env: &Environment, sent: &mut Vec<Sent>) {
         let serves_quorum_reads = env.configs[self.position()].options.participant_read;
         let mode = if serves_quorum_reads { ReadMode::Participant } else { ReadMode::Leader };

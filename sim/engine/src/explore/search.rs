@@ -389,7 +389,8 @@ impl Search {
     }
 
     /// The read that a client can send to `reader`, if any. A read cannot be stale at a member that has executed
-    /// everything. Such a read matters only for a later read, which might wrongly share its confirmation.
+    /// everything. Such a read is explored only if another read may follow, because the later read might wrongly share
+    /// the earlier read's confirmation.
     fn read_event(&self, members: &[u32; MEMBERS_MAX], reader: &MemberSummary) -> Option<EventCode> {
         let reads: u8 = self.summaries(members).map(|summary| summary.reads).sum();
         let reads_left = self.setup.reads.checked_sub(reads + 1)?;

@@ -51,8 +51,8 @@ pub struct MemberSummary {
     pub restarts: u8,
     /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
-    /// The member became a candidate in a view outside the bounds, or has ended the last read correctly. What follows
-    /// the last read is left to a search without reads.
+    /// The member became a candidate in a view outside the bounds, or has answered the last read without a violation. A
+    /// search without reads covers the steps after the last read.
     pub is_out_of_bounds: bool,
     /// Disk operations are in progress.
     pub is_writing: bool,
@@ -69,7 +69,7 @@ pub struct MemberSummary {
 }
 
 impl MemberSummary {
-    /// The events that depend on no other member, apart from a crash.
+    /// The campaign, write and sync that are possible at this member. These events depend on no other member.
     pub fn local_events(&self) -> impl Iterator<Item = EventCode> {
         let (write, sync) =
             (self.accepts_write.then_some(EventCode::REQUEST), self.is_writing.then_some(EventCode::SYNC));

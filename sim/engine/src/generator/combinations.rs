@@ -1,5 +1,5 @@
 //! Procedures that overlap: a transfer of leadership, a change of the settings or the members, and a repair start
-//! within a few round trips of each other. Then a cut or a crash interrupts them.
+//! within a few round trips of each other. Then a partition or a crash usually interrupts the procedures.
 //!
 //! Each procedure takes only a few round trips, so procedures at independent times hardly ever meet.
 
@@ -61,8 +61,8 @@ fn change_members(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
     add(scenario, at, Members { nodes, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } });
 }
 
-/// A member restarts with damage, and repairs it from its peers. Half of the time, its requests are held back at
-/// first, which prolongs the repair.
+/// A member restarts with damage, and repairs the damage from its peers. Half of the time, the member's messages are
+/// held back at first, which prolongs the repair.
 fn repair(draw: &mut Draw, scenario: &mut Scenario, at: u64) {
     let damaged = any_member(draw, scenario);
     let node = Target::Node(damaged);

@@ -1,5 +1,5 @@
 //! A third of the seeds without overload lower some [limits](crate::coverage::lowered), so that a short run reaches
-//! them. Some of these runs also go without the mechanisms that would hide a mistake at a limit.
+//! those limits. Some of these runs also disable retries or snapshots, which would hide a mistake at a limit.
 
 use super::{combinations::add, draw::Draw, rare};
 use crate::{
@@ -22,7 +22,7 @@ const FEW_OPERATIONS_MAX: u32 = 32;
 /// The most bytes that a gateway's inbox counts for the requests with which an etcd client resumes all its watches.
 const RESUME_BYTES_MAX: u64 = 460;
 
-/// Lowers each limit that the scenario can afford with probability one half. The rest of the scenario must be final.
+/// With probability one half, lowers each limit that the scenario can afford. The rest of the scenario must be final.
 pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let configurations = scenario.configurations().expect("every planned change is valid");
     if configurations.len() == 1 && scenario.cluster.spares == 0 && draw.coin() {
@@ -74,7 +74,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
 /// Some limits are reached only if another limit is low too.
 fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limits, gateway_limits, .. }: &mut Cluster) {
     if limits.omitted_bytes < Limits::DEFAULT.omitted_bytes {
-        // Otherwise promises omit hardly any batch, and a candidate has fetched all others before it needs them.
+        // Otherwise promises omit hardly any batch, and a candidate fetches the other batches before it needs them.
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
@@ -116,8 +116,8 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A minority is cut off, and falls behind. Then it either hears of new entries before it can ask for the old ones, or
-/// it returns while the leader is paused, so that one of its members may become a candidate.
+/// A minority is cut off, and falls behind. Then the minority either hears of new entries before it can ask for the old
+/// ones, or returns while the leader is paused, so that one of its members may become a candidate.
 fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let members = scenario.cluster.initial_members();
@@ -157,21 +157,22 @@ fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
     add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }
 
-/// Clients neither retry nor ask for the progress of their watches. So a read or a watch that a member forgets at a
-/// limit stays forgotten.
+/// Makes clients neither retry nor ask for the progress of their watches. If a member forgets a read or a watch at a
+/// limit, no later request hides the mistake.
 fn remove_retries(draw: &mut Draw, scenario: &mut Scenario) {
     rare::long_timeouts(draw, scenario);
     scenario.workload.watches = scenario.workload.watches.max(2);
 }
 
-/// A member that is behind can then catch up only by fetching entries.
+/// Turns periodic snapshots off, so that a lagging member catches up by fetching entries.
 fn remove_snapshots(options: &mut Options) {
     let Options { length, length_bytes, .. } = Options::default();
     (options.snapshot_interval, options.snapshot_growth) = (0, 0);
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Random requests or random etcd calls meet the limits of the store. All other operations write one short value.
+/// Leaves the limits of the store to random requests or random etcd calls, which tolerate shortened and refused
+/// replies. All other operations write one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 {

@@ -355,7 +355,8 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
 
 /// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
 /// so just over a third of all seeds commit one to three changes. Changes are drawn last, because they must be
-/// compatible with the rest of the scenario. A third of the other seeds combine changes with transfers and repairs.
+/// compatible with the rest of the scenario. About a third of the remaining seeds with faults overlap changes,
+/// transfers and repairs.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
     // Slightly more than half, because most dedicated overload seeds have no change.
@@ -460,7 +461,7 @@ pub(super) mod tests {
                 }
                 _ => false,
             };
-            // Limits are lowered after the dry run, and move its points.
+            // Limits are lowered after the dry run, so a run with lowered limits may miss the recorded points.
             let has_default_limits = scenario.cluster.options.limits == iosdb_core::Limits::DEFAULT;
             has_default_limits && (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
         };

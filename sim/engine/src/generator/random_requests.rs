@@ -1,5 +1,5 @@
-//! Draws the clients that send random requests to the store. Also draws alarms and a quota, for those
-//! clients or for etcd clients to run into.
+//! Draws the clients that send random requests to the store. Also draws the alarms and the quota that refuse the writes
+//! of those clients, or of etcd clients.
 
 use super::Draw;
 use crate::scenario::Scenario;

@@ -19,7 +19,7 @@ impl Credits {
     pub(super) fn on_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
         let watch = (node, connection, request.tag);
         match request.body {
-            // A new watch does not inherit the debt of an earlier watch with the same tag.
+            // A new watch does not inherit the negative credit of an earlier watch with the same tag.
             Body::Watch { credit, .. } => {
                 let left = self.0.entry(watch).or_default();
                 *left = (*left).max(0) + i64::from(credit);

@@ -52,9 +52,9 @@ type Finding = (Oracle, String);
 struct Effect {
     index: Index,
     position: u32,
-    /// The revision in the replies, once the client was answered.
+    /// The revision in the replies; `None` until the client is answered.
     revision: Option<Revision>,
-    /// The hash of the reply, once the client has got it in full.
+    /// The hash of the full reply; `None` until the client gets a reply that is not brief.
     reply_hash: Option<u64>,
 }
 

@@ -96,7 +96,7 @@ impl Ghost {
         self.check_state_present(node, Oracle::Leadership, "starts an election")
     }
 
-    /// Checks a session that `node` finds in its table while it executes its next batch.
+    /// Checks that a session in the table of `node` was not closed by a batch that `node` has already applied.
     fn check_not_closed(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.closed_sessions.get(&session).filter(|closed_at| **closed_at <= applied) {
@@ -106,8 +106,8 @@ impl Ghost {
     }
 
     /// A member must not accept an earlier incarnation of a disk after a later one, because the earlier one may be an
-    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so peers that have had one are
-    /// exempt.
+    /// old copy that has forgotten its promises. Incarnations start over on a new disk, so a peer whose disk joined
+    /// after the bootstrap is exempt.
     fn check_verified(&mut self, node: NodeId, peer: NodeId, incarnation: Incarnation) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         let last = self.member(node).volatile.verified_incarnations.insert(peer, incarnation);

@@ -203,7 +203,7 @@ pub struct EtcdWorkload {
     pub lease_calls: u32,
     /// Whether some calls use JSON over HTTP/1.1 instead of gRPC.
     pub uses_json: bool,
-    /// Whether the first client takes most steps of each `members` fault, through the service `Cluster`.
+    /// Whether the first etcd client requests most changes of each `members` fault, through the service `Cluster`.
     pub changes_members: bool,
     /// If not zero, the value in bytes of four limits: a stream's flow control window, a stream's unread replies, a
     /// watch's credit, and the size of a fragment.

@@ -68,7 +68,8 @@ pub struct State {
 #[derive(Clone, Debug)]
 pub struct StoreModel {
     limits: WorkLimits,
-    /// The names of the limits that requests have reached, for coverage. Reads add to it too.
+    /// The names of the limits that requests have reached, for coverage. The set is in a `RefCell`, because reads add
+    /// to it too.
     pub reached_limits: RefCell<BTreeSet<&'static str>>,
     quota_bytes: u64,
     state: State,
@@ -173,7 +174,7 @@ impl StoreModel {
         }
     }
 
-    /// Records that a limit is reached, and returns the error for a request that cannot stop there.
+    /// Records that a limit is reached, and returns the error for a request that cannot return a partial result.
     fn reach(&self, limit: &'static str) -> ExecutionError {
         self.reached_limits.borrow_mut().insert(limit);
         ExecutionError::TooLarge

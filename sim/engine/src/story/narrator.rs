@@ -49,7 +49,7 @@ pub(super) struct Narrator {
 /// Counts of the events since the last sentence, for the next summary.
 #[derive(Debug, Default)]
 struct Summary {
-    /// The end and the description of each etcd call that has ended.
+    /// The end time and the description of each etcd call that has ended.
     etcd_calls: Vec<(Time, String)>,
     answered: u64,
     not_done: u64,

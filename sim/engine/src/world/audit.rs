@@ -1,4 +1,4 @@
-//! Audits of running members: their counters and tables, their reports, and what they show of configuration changes.
+//! Audits of running members: their counters and tables, their reports, and the progress that they show for changes.
 //!
 //! [`Node::audit`] checks invariants that hold between any two steps, whatever faults have happened. A restart or a new
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
@@ -52,9 +52,10 @@ impl World {
         let closed: Vec<ConnectionId> = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]).collect();
         let (now, mut outputs) = (process.clock.read(now), Vec::new());
         closed.iter().for_each(|&connection| node.step(now, Input::ClientClosed { connection }, &mut outputs));
-        // The outputs are not performed, so the files on the disk are left out.
+        // The copy's disk operations are not performed, so the audit gets no list of files.
         node.audit(&[])?;
-        // A member that shuts down closes every connection that it knows. The second request skips the handover.
+        // A member that shuts down closes every connection that it knows. The second `Shutdown` skips the leadership
+        // transfer.
         outputs.clear();
         (0..2).for_each(|_| node.step(now, Input::Shutdown, &mut outputs));
         let is_remembered =
@@ -102,7 +103,7 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, options: &Options) -> Au
     audit::compare("reported revision", status.revision, store.revision())
 }
 
-/// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong one.
+/// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong revision.
 fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
     let Some(DurableSnapshot { seal, revision }) = node.durable_snapshot() else { return Ok(()) };
     // The model has no revision for another service, or for a restored state before its start entry.

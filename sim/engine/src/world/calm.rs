@@ -65,7 +65,7 @@ impl Calm {
         !matches!(self.stage, Stage::NotBegun | Stage::Over)
     }
 
-    /// Leaves the failover in progress out of the measurements.
+    /// Excludes the current failover from the measurements.
     pub(super) fn stop_measuring(&mut self) {
         if let Stage::Failover { awaited, .. } = &mut self.stage {
             *awaited = None;

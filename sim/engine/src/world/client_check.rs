@@ -1,11 +1,11 @@
-//! The oracle `client`: a native client keeps the rules of its interface, and does not flood the members.
+//! The oracle `client`: a native client follows the rules of its interface, and does not flood the members.
 //!
 //! A client that retries without a pause, or keeps its session alive in a loop, still gets correct results. So no other
 //! oracle notices such a client. The check sees only the inputs and outputs of one client process. Each rule holds for
-//! every sequence of inputs, so no fault can make correct code violate it.
+//! every sequence of inputs, so no fault can make correct code violate a rule.
 //!
 //! - An operation ends by its deadline. After each step, the check looks at the operation with the lowest id.
-//! - A connection carries no request but `Members` until its member is identified.
+//! - A connection carries only `Members` requests until its member is identified.
 //! - New connections and attempts go to the current endpoint, and the trace reports each change of that endpoint.
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
 //! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader.

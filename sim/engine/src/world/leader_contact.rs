@@ -1,14 +1,15 @@
 //! Checks that a member which hears its leader neither starts nor supports an election.
 //!
 //! A member that breaks this rule deposes healthy leaders. The cluster recovers each time, so no other oracle notices.
-//! After a member has acknowledged a heartbeat, it must wait for one of these before it counts the leader as missing:
+//! After a member has acknowledged a heartbeat, the member must wait for one of these delays before it counts the
+//! leader as missing:
 //! - an election timeout;
 //! - the reconnect timeout, after its link to the leader broke;
-//! - three heartbeats, if a client suggests an election.
+//! - three heartbeat intervals, if a client suggests an election.
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
-//! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may also support
-//! an election because its leader commits nothing.
+//! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may support an
+//! election earlier, because its leader might be unable to commit.
 
 use crate::subject::AnyService;
 use iosdb_core::{Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};

@@ -24,8 +24,8 @@ impl World {
     }
 
     /// Called when a member reports a limit. The time bounds of the availability oracle and the figures of failovers
-    /// assume the default limits. So a lowered limit that costs time is a disturbance, like a slow link. It delays the
-    /// member's peers too. The liveness oracle makes no such allowance.
+    /// assume the default limits. So a lowered limit that costs time is a disturbance, like a slow link. Such a limit
+    /// delays the member's peers too. The liveness oracle makes no such allowance.
     pub(super) fn on_limit_reached(&mut self, limit: Limit) {
         self.outcome.marks.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// Records the limits of a client that its request reveals.
+    /// Records the limits that a client has reached, as far as this request shows them.
     pub(super) fn mark_request_limits(&mut self, request: &ClientRequest) {
         let cluster = &self.scenario.cluster;
         match request.body {
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Records the limits of the store that a member's events reveal.
+    /// Records the limits that the store has reached, as far as this response with events shows them.
     pub(super) fn mark_event_limits(&mut self, id: NodeId, response: &ClientResponse) {
         let ClientResponse::Events { from, next, payload, .. } = response else { return };
         sometimes!(self.outcome, RevisionFragmented, is_fragment(response));

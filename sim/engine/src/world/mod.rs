@@ -38,7 +38,7 @@
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `audit`, `requested_changes` | counters and reports of members, and what operators learn about changes |
-//! | `backups`, `drills` | backups; after the run, restores, unsafe changes and members with a wrong state |
+//! | `backups`, `drills` | backups, and scripted tests on a separate cluster after the run |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.

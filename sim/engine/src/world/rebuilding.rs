@@ -4,7 +4,7 @@
 //! had stopped at once. The copies are sealed and read. The guarantees of `docs/recovery.md`:
 //! - No member starts from a sealed disk.
 //! - Executing the logs on these disks gives the same results as the members got.
-//! - If the disks contain a phase 1 quorum, the recovery is complete.
+//! - If the disks are undamaged and contain a phase 1 quorum, the recovery is complete.
 //! - A complete state has everything that was ever chosen, and the missing disks cannot choose anything more.
 //! - After an operator has accepted a loss, the state still has everything that one of the disks knew to be committed.
 //!   The state ends at the first gap in the logs.
@@ -52,7 +52,8 @@ impl World {
         }
     }
 
-    /// Rebuilds the state while the disks differ. At the end of a run, the disks of all stable members have everything.
+    /// Rebuilds the state during the faults, while the disks differ. At the end of a run, every stable member has the
+    /// whole log, so a recovery has little to decide.
     pub(super) fn rebuild_during_faults(&mut self) {
         if self.phase == Phase::Safety && self.outcome.events <= REBUILD_EVENTS_MAX {
             self.rebuild();
@@ -112,7 +113,7 @@ impl World {
         )
     }
 
-    /// A copy of a member's disk after a process crash or a power loss, chosen at random, and after the seal.
+    /// Copies a member's disk, applies a process crash or a power loss to the copy, and seals the copy.
     fn sealed_copy(&self, id: NodeId) -> Result<SimDisk, Inconsistency> {
         let (choose, mut disk) = (self.choose, self.processes[usize::from(id.0)].disk.clone());
         if choose.chance(500_000, Stream::Sample, &[5, self.outcome.events]) {

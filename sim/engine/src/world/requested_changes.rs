@@ -1,5 +1,5 @@
-//! The guarantees that an operator gets about a configuration change, compared with the changes that the ghost has seen
-//! chosen. Being chosen is a fact about the past, so no fault can make a correct answer wrong.
+//! Checks what an operator is told about a configuration change against the chosen changes that the ghost knows. Being
+//! chosen is a fact about the past, so no fault can make a correct answer wrong.
 //!
 //! - A change that was refused every time never takes effect.
 //! - A change is shown as done only if its configuration is in force. If the change lists disks, the new epoch has

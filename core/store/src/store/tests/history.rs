@@ -33,7 +33,7 @@ fn a_count_at_a_revision_ignores_the_changes_of_its_own_request() {
     assert!(show(&harness.run(&[put(b"k", b"v"), count])).ends_with(&format!("; {before}")));
 }
 
-/// Other tests compare stores, so they rely on this.
+/// Other tests compare whole stores, so they rely on the equality of histories.
 #[test]
 fn histories_are_equal_only_with_the_same_changes_and_compaction() {
     let history = |key: &[u8], compacted| {

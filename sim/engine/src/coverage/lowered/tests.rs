@@ -1,5 +1,5 @@
 //! Every limit in the source of the core, the store and the gateway is counted by `sim covers`, or docs/simulator.md
-//! says why it is not.
+//! says why the limit is not counted.
 
 use super::{GATEWAY_PREFIX, LOWERED};
 use crate::scenario::{Cluster, fields::Record};

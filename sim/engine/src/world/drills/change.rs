@@ -116,7 +116,7 @@ fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsis
         drill.run_for_timeouts(1);
         match random.below(5) {
             0 => drill.cluster.stop(id),
-            // The leader still hears the new disk, which falls behind.
+            // The leader still hears the new member, but that member receives nothing and falls behind.
             1 => drill.cluster.cuts.extend(members.iter().map(|other| (other, id))),
             _ => healthy = healthy.with(id),
         }

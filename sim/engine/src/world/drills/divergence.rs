@@ -1,6 +1,6 @@
-//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the next
-//! 64th index, whatever the quorum system, and no other member stops. In a cluster of two the leader stops, because
-//! nothing shows which state is right.
+//! One member executes one request wrongly. The guarantee: that member stops within an election timeout after the index
+//! reaches a multiple of 64, whatever the quorum system, and no other member stops. In a cluster of two the leader
+//! stops, because nothing shows which state is right.
 
 use super::{Drill, MEMBERS_MAX, configuration_of, encode};
 use crate::{
@@ -16,7 +16,7 @@ use iosdb_core::{
 };
 use iosdb_store::{Operation, Store};
 
-/// The documented distance between two comparisons of the states.
+/// The documented number of indexes between two comparisons of the states.
 const INDEXES_PER_COMPARISON: u64 = 64;
 
 const LEASE: LeaseId = LeaseId(7);

@@ -1,12 +1,13 @@
-//! Drills: procedures that a small cluster performs after a run, where the right result is known exactly.
+//! Drills: scripted tests on a separate small cluster, which follow some runs. Their right result is known exactly.
 //!
 //! The oracles of a run assume one cluster, whose members have correct states and durable disks, and whose operator
-//! requests only safe changes. A drill breaks one of these assumptions. Its cluster has instant disks and links, and no
-//! faults except those that the drill chooses, so the expected result follows from the drill's own steps.
+//! requests only safe changes. Most drills break one of these assumptions. A drill's cluster has instant disks and
+//! links, and no faults except those that the drill chooses, so the expected result follows from the drill's own steps.
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
-//! Each drill draws its own options, among them the mode of the journal: lazy seals, eager seals, or no persistence.
+//! Each drill draws its own options, such as lazy or eager seals. Every drill except the restore may also run without
+//! persistence.
 
 mod change;
 mod divergence;

@@ -1,14 +1,14 @@
 //! Clients send requests to the members of a cluster without faults. In a run, retries and fallbacks hide a member that
 //! serves nobody, or serves only slowly. Here no request is retried. The guarantees:
 //!
-//! - A member that waits for the bootstrap reports that, and refuses commands.
+//! - A member that waits for the bootstrap reports the role `Bootstrapping`, and refuses commands.
 //! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.
-//! - A follower refers a client to the leader if and only if it neither forwards nor serves the request. No other
-//!   request is refused, and every read sees the writes that were acknowledged before it.
+//! - A follower refers a client to the leader if and only if the follower neither forwards nor serves the request. No
+//!   other request is refused, and every read sees the writes that were acknowledged before it.
 //! - An idle cluster only sends heartbeats and replicates log time.
 //! - A follower that shuts down refuses every pending request.
 //!
-//! The bound on the time holds because links and disks are instant. A request waits only for the batching delay, and
+//! The time bound holds because links and disks are instant. A request waits only for the batching delay, and
 //! for the heartbeat that tells a follower the commit index.
 
 use super::{Drill, MEMBERS_MAX, POLL_INTERVAL, configuration_of, encode};
@@ -34,7 +34,7 @@ const IDLE_MESSAGES: [MessageKind; 6] = [
     MessageKind::Chosen,
 ];
 
-/// A request that was sent on a connection of its own.
+/// A request that was sent on its own connection.
 struct SentRequest {
     member: NodeId,
     connection: ConnectionId,

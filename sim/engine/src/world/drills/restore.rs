@@ -129,7 +129,7 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
     let revision = backup.state.revision();
     let mut old_client = OldClient { revision, highest_number: revision.0, ..OldClient::default() };
     for generation in 0..3 {
-        // Only the clock keeps two restores of one backup apart. So no restore follows one with a wrong clock.
+        // Only the clock distinguishes two restores of one backup. So a restore with a wrong clock ends the drill.
         let is_clock_wrong = generation == 1 && random.below(3) == 0 || revision.0 >= FIRST_RESTORE_MICROS;
         let micros = if is_clock_wrong {
             *random.pick(&WRONG_CLOCK_MICROS)
@@ -164,7 +164,8 @@ fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Ra
     let mut format = |drill: &mut Drill, id: NodeId, leases| {
         let restoration = Restoration::new(id, &configuration, backup.state.clone(), leases, random.below(u64::MAX));
         let restoration = restoration.ok_or_else(|| Inconsistency("a backup is refused".into()))?;
-        // An old view would stop log time only if the first new view had the same number, which is too rare to observe.
+        // A remembered old view stops log time only if the first new view has the same number. That case is rare, so
+        // the drill checks the filter directly.
         audit::compare("stamp filter of a restored state", restoration.state().counting(), StampFilter::ZERO)?;
         drill.cluster.stop(id);
         drill.cluster.replace_disk(id, restoration);
@@ -226,7 +227,7 @@ fn check_contents(
             lease.0 > old_client.highest_number && !old.leases.contains_key(lease),
             "a lease has an old id",
         )?;
-        // Log time has passed only since each of at most two elections, until the drill noticed the leader.
+        // Log time passes only between an election and the next poll, and there are at most two elections.
         let is_full = lease_times(store, *lease).is_some_and(|(_, left)| left + POLL_INTERVAL.times(2) >= *ttl);
         audit::require(is_full, "a restored lease lacks its full time to live")?;
     }
@@ -308,7 +309,8 @@ fn write_and_back_up(drill: &mut Drill, contents: &mut Contents) -> Result<Backu
     backup.check().map(|()| backup)
 }
 
-/// Issues more numbers, which no later cluster may repeat. Checks that the restored entries have become history.
+/// Issues more revisions and a lease id, which no later cluster may repeat. Checks that the restored entries have
+/// become history.
 fn write_after_backup(drill: &mut Drill, contents: &mut Contents, old_client: &mut OldClient) -> AuditResult {
     let (revision, before) = (store_of(drill)?.revision(), contents.entries.clone());
     let lease = grant(drill, contents, TTL_MIN)?;

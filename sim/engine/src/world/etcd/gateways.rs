@@ -118,8 +118,8 @@ impl World {
         MemberStatus { status, oldest_revision: store.oldest(), usage: store.usage(), storage, unix_ns }
     }
 
-    /// Passes an input of the gateway to its node. The oracles see it like the input of any other client. A change of
-    /// the members needs the consent of the fault budget, like a change that an operator requests.
+    /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. The fault
+    /// budget must admit a change of the members, as it must for an operator's change.
     fn pass_to_node(&mut self, id: NodeId, input: Input) {
         match &input {
             Input::Client { connection, request } => {

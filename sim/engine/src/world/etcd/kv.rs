@@ -213,7 +213,7 @@ impl World {
         if random.one_in(20) {
             return self.call_invalid(client, random);
         }
-        // Most changes of a put or a deletion make it invalid, and a run needs its writes.
+        // Writes are rarely made unusual, because an unusual write is invalid and a run needs valid writes.
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
         match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
             Some(text) => self.send_kv(client, &request, Method::unary, move |_, _, reply| check_rejected(text, reply)),
@@ -338,7 +338,7 @@ impl World {
                     self.outcome.marks.insert(Mark::EtcdReadCompacted);
                     return Ok(());
                 }
-                // In a transaction, etcd compares a negative revision with that of the last compaction, or with -1.
+                // In a transaction, etcd compares a negative revision with the compacted revision (initially -1).
                 Request::RequestRange(range @ RangeRequest { revision: ..0, .. })
                     if failure.is(COMPACTED)
                         && matches!(request, Request::RequestTxn(_))

@@ -58,7 +58,7 @@ impl World {
             8 => self.list_alarms(client),
             9 => self.call(client, Method::stream("/grpc.health.v1.Health/Watch"), &[()], accept),
             10 => self.call(client, Method::unary("/etcdserverpb.Maintenance/Hash"), &[()], |world, _, reply| {
-                // The gateway reads all pages at the revision of the first, which a compaction may pass meanwhile.
+                // The gateway reads all pages at the first page's revision, which may be compacted meanwhile.
                 if reply.as_ref().is_err_and(|failure| failure.is("compacted")) && world.etcd.compacted > 0 {
                     return Ok(());
                 }
@@ -92,7 +92,7 @@ impl World {
         }
         let id = u64::from(node.0) + 1;
         let method = |path| Method { timeout: Timeout::After(CHANGE_TIMEOUT), ..Method::unary(path) };
-        // A change may be refused with many different messages, so only its success is checked.
+        // A change may be refused with many different messages, so only a successful reply is checked.
         if add.contains(node) {
             self.call(
                 0,

@@ -14,7 +14,7 @@
 //! | [`connections`] | byte streams on the simulated links |
 //! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
 //! | [`model`] | the store at every revision, and the meaning of etcd's requests |
-//! | [`unusual`] | invalid requests, and valid ones with odd fields |
+//! | [`unusual`] | invalid requests, and valid ones with unusual field values |
 //! | [`operations`] | workload operations, sent as etcd calls |
 //! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service, and their checks |
 
@@ -200,8 +200,8 @@ impl World {
     }
 
     /// The additional time that etcd clients get in the liveness phase. A gateway's timeout does not depend on the
-    /// scenario. A call may wait for that timeout if it uses a session or a leader from before the cluster healed. The
-    /// call's retry may wait as long again, because one more member crashes in that phase.
+    /// scenario. A call may wait for that timeout if the call uses a session or a leader from before the cluster
+    /// healed. The call's retry may wait as long again, because one more member crashes in that phase.
     pub(super) fn etcd_recovery_time(&self) -> Span {
         if self.etcd.clients.is_empty() { Span::ZERO } else { iosdb_gateway::REQUEST_TIMEOUT.times(2) }
     }

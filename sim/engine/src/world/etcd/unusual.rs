@@ -1,6 +1,7 @@
-//! Requests that no client library builds: invalid ones, which must get etcd's error, and valid ones with odd fields.
+//! Requests that no client library builds. Some are invalid, and must get etcd's error. Others are valid, but have
+//! unusual field values.
 //!
-//! A request gets at most one such change, so the error that it must get does not depend on the order of the checks.
+//! At most one part of a request is changed, so the expected error does not depend on the order of the checks.
 
 use super::calls::{Context, Failure, Method, Verdict};
 use crate::{subject::Random, world::World};

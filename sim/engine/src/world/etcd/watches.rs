@@ -255,8 +255,8 @@ impl World {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Checks that the watch was ended by its client, by a compaction, or by the limit on replies. After a compaction, the
-    /// client watches again from the oldest remaining revision.
+    /// Checks that the watch was ended by its client, by a compaction, or by the limit on the length of a reply. After
+    /// a compaction, the client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
             let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("without prev_kv");

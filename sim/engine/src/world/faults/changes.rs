@@ -69,7 +69,8 @@ impl World {
         }
     }
 
-    /// Whether the fault budget admits a change. It admits an invalid change, which no member accepts.
+    /// Whether the fault budget admits a change. The budget admits every invalid change, because no member accepts such
+    /// a change.
     pub(in crate::world) fn admit_change(&mut self, change: &iosdb_core::Change) -> bool {
         Configuration::new(change.draft.clone()).ok().is_none_or(|configuration| self.budget.admit(configuration))
     }
