@@ -242,13 +242,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
     assert_eq!(test.ghost.execution_order(), [executed]);
     assert_eq!(test.ghost.chosen_prefix(), Index(1));
     for (oracle, count) in test.ghost.checks().iter() {
-        let procedure_oracles = [Oracle::Audit, Oracle::Restore, Oracle::Change, Oracle::Divergence, Oracle::Requests];
-        let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
-        let outside_ghost = world_oracles.contains(&oracle)
-            || matches!(oracle, Oracle::Wakeup | Oracle::Etcd)
-            || procedure_oracles.contains(&oracle)
-            || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
-            || matches!(oracle, Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Model);
-        assert!(count > 0 || outside_ghost, "{oracle} never checked anything");
+        let belongs_to_ghost = (Oracle::Proposal..=Oracle::Bounds).contains(&oracle);
+        assert!(count > 0 || !belongs_to_ghost, "{oracle} never checked anything");
     }
 }
