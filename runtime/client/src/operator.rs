@@ -193,7 +193,9 @@ impl Operator {
                         )));
                     }
                     ChangeProgress::Unknown => {
-                        return Err(ChangeError::Unknown(format!("a later change has led to epoch {epoch}")));
+                        return Err(ChangeError::Unknown(format!(
+                            "epoch {epoch} is in force, and does not show the change"
+                        )));
                     }
                 }
             }
