@@ -284,7 +284,7 @@ pub enum StepDown {
     Renewed,
     /// No phase 1 quorum answered within an election timeout.
     TimedOut,
-    /// Another leader is active: a batch was committed that this leader did not propose.
+    /// Another leader has committed a batch that this leader did not propose, or that this candidate is far behind.
     Overtaken,
     /// The node shuts down.
     Stopping,

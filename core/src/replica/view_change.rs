@@ -363,8 +363,12 @@ impl Replica {
             return turn.ignore(Ignored::Unasked);
         }
         if turn.at_limit(Limit::LogGapEntries, promise.end > reach) {
-            // This node is too far behind to lead. It fetches first, while the candidacy times out.
-            self.commits.note_chosen(promise.commit_index);
+            // This node is too far behind to lead. Each repeated `Prepare` would keep the others from campaigning.
+            if promise.commit_index > self.log.commit_index() {
+                self.commits.note_chosen(promise.commit_index);
+                self.become_follower(turn, StepDown::Overtaken);
+                self.fetch_if_missing(turn, from);
+            }
             return turn.ignore(Ignored::OutOfRange);
         }
         let first = candidate.from;
