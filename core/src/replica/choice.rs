@@ -37,11 +37,11 @@
 //! # Disks that ignore syncs
 //! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
 //! survives that if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
-//! proof needs to know what that member has accepted at k, so the member must be outside M. A candidate therefore also
-//! waits, or installs a snapshot, unless the members outside M contain a phase 1 quorum. This condition is stricter
-//! than rule 3 only where quorums overlap more than they must, as majorities of an even number of members do. If all
-//! members have answered and none has compacted k away, then waiting reveals nothing more, and rule 3 alone applies.
-//! Without this exception, one damaged disk would stop a cluster of two members permanently.
+//! proof needs to know what that member has accepted at k, so the member must be outside M. Where each pair of quorums
+//! shares two members, as majorities of an even number of members do, a candidate therefore has a second condition. It
+//! waits, or installs a snapshot, unless the members outside M contain a phase 1 quorum. If all members have answered
+//! and none can send a snapshot of k, then waiting reveals nothing more, and rule 3 alone applies. Without this
+//! exception, one damaged disk would stop a cluster of two members permanently.
 //!
 //! Members also report the digests of the last batches that they have compacted since their start. If such a digest is
 //! known, only a batch with that digest is the decision.
