@@ -539,6 +539,7 @@ impl World {
             let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
                 choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
+            process.has_run_out_of_space = true;
             // The member retries after a pause, even if space is available sooner.
             self.availability.disturb(id, now + DISK_FULL_RETRY_INTERVAL);
             (action, next, Some(DiskError::Full))

@@ -30,6 +30,8 @@ pub struct Process {
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
+    /// Whether a disk operation has ever failed for lack of space.
+    pub has_run_out_of_space: bool,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
@@ -98,6 +100,7 @@ impl Process {
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
             paused: false,
+            has_run_out_of_space: false,
             deferred: Vec::new(),
             leading: None,
             leader_contact: LeaderContact::default(),

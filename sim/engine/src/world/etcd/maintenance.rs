@@ -23,6 +23,7 @@ use std::{cell::Cell, fmt::Debug};
 const CHANGE_TIMEOUT: Span = Span::secs(5);
 const UNKNOWN_MEMBER: u64 = 99;
 const UNKNOWN_PEER: &str = "http://unknown:2380";
+const NO_SNAPSHOTS: &str = "can take no snapshot, because its disk is full or it keeps no journal";
 /// Methods that take an empty request. Only the header of their reply is checked.
 const SIMPLE_METHODS: [&str; 5] = [
     "/etcdserverpb.Maintenance/Defragment",
@@ -172,6 +173,11 @@ impl World {
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
+            // The disk may have space again, because the member notices that only when it retries after a pause.
+            let may_be_full = world.processes[usize::from(context.node.0)].has_run_out_of_space;
+            if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(NO_SNAPSHOTS)) {
+                return Ok(());
+            }
             let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
             ensure!(remaining.replace(remaining_bytes) >= remaining_bytes, "the rest of a backup grows");
             if world.had_leader(context) { context.check_fresh(revision_of(header)?) } else { Ok(()) }
