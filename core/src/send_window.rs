@@ -34,6 +34,8 @@ pub const WINDOW_MIN: u64 = 4 << 10;
 const INITIAL_WINDOW: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
 const PERIOD_TIMEOUTS: u64 = 4;
+/// One sample raises the bottleneck's rate by at most that rate divided by this number.
+const RATE_GROWTH_DIVISOR: u64 = 4;
 /// The permitted delay of a shared round trip, as a multiple of the target delay.
 const SHARED_DELAY_FACTOR: u64 = 4;
 const NANOS_PER_SECOND: u64 = Span::secs(1).0;
@@ -50,9 +52,10 @@ pub(crate) struct SendWindow {
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
-    /// The bottleneck's rate in bytes per second, from the last flight that filled half of the send window. `None` if
-    /// slow start limited that flight. Admission control estimates the queueing delay from this rate, so a smaller
-    /// flight may raise the rate, but never lowers or clears it.
+    /// The bottleneck's rate in bytes per second, from the last flight that saturated the bottleneck; `None` before the
+    /// first such flight. Other flights may only raise the rate. Admission control estimates the queueing delay from
+    /// this rate, so the rate rises in small steps: if the bytes ahead of a flight were almost done, the flight's
+    /// sample is several times too high.
     bottleneck_rate: Option<u64>,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
@@ -175,9 +178,10 @@ impl SendWindow {
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         let loads_bottleneck = 2 * total >= self.limit;
         self.rate = if loads_bottleneck || delay > self.permitted_delay() { rate } else { self.rate.max(rate) };
-        self.bottleneck_rate = match loads_bottleneck {
-            true => (delay.times(3) >= self.permitted_delay()).then_some(rate),
-            false => self.bottleneck_rate.map(|known| known.max(rate)),
+        let is_saturated = loads_bottleneck && delay.times(3) >= self.permitted_delay();
+        self.bottleneck_rate = match self.bottleneck_rate {
+            Some(known) if rate > known => Some(rate.min(known.saturating_add(known.div_ceil(RATE_GROWTH_DIVISOR)))),
+            known => is_saturated.then_some(rate).or(known),
         };
         self.limit = self.limit.max(2 * total).min(self.capacity());
     }
@@ -273,6 +277,17 @@ mod tests {
         window.acknowledge(at(250), 2);
         assert!(window.capacity() < 2 * WINDOW_MIN);
         assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(50)));
+    }
+
+    #[test]
+    fn one_fast_flight_raises_the_bottleneck_rate_by_a_quarter() {
+        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
+        let at = |millis| Time::ZERO + Span::millis(millis);
+        window.send(at(0), 1, INITIAL_WINDOW);
+        window.acknowledge(at(50), 1);
+        window.send(at(50), 2, INITIAL_WINDOW);
+        window.acknowledge(at(55), 2);
+        assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(40)));
     }
 
     #[test]
