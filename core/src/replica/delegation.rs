@@ -88,11 +88,11 @@ impl Delegations {
 impl Replica {
     // ---- The leader: the choice of a delegate.
 
-    /// The replica that runs phase 2 for the next proposal. `origin` is the follower that forwarded its commands.
-    pub(super) fn next_coordinator(&mut self, now: Time, origin: Option<NodeId>) -> NodeId {
+    /// The replica that runs phase 2 for `batch`. `origin` is the follower that forwarded its commands.
+    pub(super) fn next_coordinator(&mut self, now: Time, batch: &Batch, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,
-            _ if self.is_overloaded_by_forwards(now) => None,
+            _ if self.is_overloaded_by_forwards(now) || self.is_too_large_to_delegate(batch) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             Delegate::Rotate(most) => {
                 let leader = self.role.leader_mut();
@@ -104,6 +104,13 @@ impl Replica {
             }
         };
         next.unwrap_or(self.me)
+    }
+
+    /// Whether any delegate would be late with this batch. A delegated batch crosses two links, one after the other,
+    /// and the leader takes the batch back after a retry interval at the latest.
+    fn is_too_large_to_delegate(&self, batch: &Batch) -> bool {
+        let transfer_time = || self.requests.backlog.window().time_for(2 * batch.bytes().len() as u64);
+        batch.is_large() && transfer_time().is_some_and(|time| time > retry_interval(&self.options))
     }
 
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is

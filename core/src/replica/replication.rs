@@ -118,7 +118,7 @@ impl Replica {
     /// the follower that forwarded the batch's commands.
     pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
         let commit_index = self.proposal_commit_index();
-        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
+        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, &batch, origin) };
         let leader = self.role.leader();
         let (view, index) = (leader.view, leader.window.next());
         let digest = batch.digest();
