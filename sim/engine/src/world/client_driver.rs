@@ -474,7 +474,7 @@ impl World {
         let message_id = self.next_message_id();
         let mut item = make_item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
-        self.check_request(bytes);
+        self.check_request(NodeId(link.1), bytes);
         let departs_at = self.departure_time(link, || bytes);
         let mut arrivals = self.send_on_link(departs_at, link, key);
         match (&item, arrivals.damage) {

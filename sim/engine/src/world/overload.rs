@@ -73,6 +73,7 @@ pub(super) struct Overload {
     ended_bytes: u64,
     goodput_bytes: u64,
     measurement: Option<Measurement>,
+    bursts: Bursts,
     backlog: Backlog,
     /// The start time of the pending probe, if there is one. A probe is a write that tests whether service has resumed.
     probe_started_at: Option<Time>,
@@ -103,6 +104,18 @@ struct Measurement {
     /// The minimum size of the leader's queue during the second half of the measurement. Taking the minimum keeps short
     /// bursts from counting.
     min_queued_bytes: u64,
+}
+
+/// The bursts that a leader has admitted. If a client moves from a follower to the leader, all its pending writes
+/// arrive at once. A queue that is not congested yet admits them all.
+#[derive(Debug, Default)]
+struct Bursts {
+    /// The size of the leader's queue at the previous sample.
+    queued_bytes: u64,
+    /// When the queue was last so short that it might not have been congested.
+    short_queue_at: Time,
+    /// By how much a short queue has grown faster than the load, in total.
+    bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -325,9 +338,10 @@ impl World {
     }
 
     /// Adds a client's request of size `bytes` to the total if it is large, and checks that total. The limit allows a
-    /// client to try each member, and to try each again after a refusal.
-    pub(super) fn check_request(&mut self, bytes: u64) {
-        if self.checks_overload() && bytes >= LARGE_BYTES {
+    /// client to try each member, and to try each again after a refusal. A request to a member without a leader does
+    /// not count: clients repeat it as long as the election takes, and the `client` oracle checks their backoff.
+    pub(super) fn check_request(&mut self, to: NodeId, bytes: u64) {
+        if self.checks_overload() && bytes >= LARGE_BYTES && self.has_leader(to) {
             self.overload.client_bytes += bytes;
             let Overload { client_bytes, offered_bytes, has_crashed, .. } = self.overload;
             if !has_crashed
@@ -339,6 +353,12 @@ impl World {
                 self.report_violation(Oracle::Amplification, text);
             }
         }
+    }
+
+    /// Whether a member knows a leader that still leads.
+    fn has_leader(&self, id: NodeId) -> bool {
+        let leader = self.processes[usize::from(id.0)].node.as_ref().and_then(|node| node.status().leader);
+        leader.is_some_and(|leader| self.processes[usize::from(leader.0)].leading.is_some())
     }
 
     // ---- Memory.
@@ -353,9 +373,25 @@ impl World {
         }
     }
 
+    /// Records a sample of the leader's queue. The load offers at most `offered_bytes` between two samples.
+    fn observe_queue(&mut self, queued_bytes: u64, offered_bytes: u64) {
+        let (now, timeout) = (self.now(), self.timeouts(1));
+        let Overload { bursts, measurement, .. } = &mut self.overload;
+        // Without a measurement, the previous sample may be that of another leader.
+        let previous_bytes = if measurement.is_some() { bursts.queued_bytes } else { 0 };
+        bursts.queued_bytes = queued_bytes;
+        if previous_bytes <= offered_bytes {
+            bursts.short_queue_at = now;
+        }
+        // A queue becomes congested within a quarter of an election timeout, so a burst may span two samples.
+        if now.since(bursts.short_queue_at) < Span(timeout.0 / 2) {
+            bursts.bytes += queued_bytes.saturating_sub(previous_bytes + offered_bytes);
+        }
+    }
+
     fn check_queue(&mut self, leader: NodeId, queued_bytes: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
-        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate) + self.overload.load.2;
+        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate) + self.overload.load.2 + self.overload.bursts.bytes;
         if queued_bytes > budget {
             let text = format!("{leader} queues {queued_bytes} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
@@ -401,6 +437,10 @@ impl World {
         let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=load_rate).contains(rate)) else {
             return self.overload.measurement = None;
         };
+        let node = self.processes[usize::from(leader.0)].node.as_ref();
+        let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
+        let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
+        self.observe_queue(queued_bytes, bytes_in(interval, load_rate) + value_bytes);
         let (ramp, measured, disk_rate) =
             (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
         let starting_at = |from| Measurement {
@@ -414,12 +454,9 @@ impl World {
         if now <= measurement.from {
             return *measurement = starting_at(measurement.from);
         }
-        let node = self.processes[usize::from(leader.0)].node.as_ref();
-        let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
         measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if now >= measurement.from + Span(measured.0 / 2) {
-            measurement.min_queued_bytes =
-                measurement.min_queued_bytes.min(node.map_or(0, |node| node.queued_bytes() as u64));
+            measurement.min_queued_bytes = measurement.min_queued_bytes.min(queued_bytes);
         }
         if now < measurement.from + measured {
             return;
