@@ -18,14 +18,16 @@
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
 //! also wait behind a bulk transfer, for a bounded time.
 //!
-//! There is one exception. If a cluster commits only one request at a time, client retries can overload it
-//! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
+//! There are two exceptions. A leader that executes commands and has more commands queued may refuse those of any
+//! member for overload, because its queue gives the members no equal shares. If a cluster commits only one request at a
+//! time, client retries can overload it indefinitely. In such a cluster, the rules about answers cover only requests
+//! that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
-use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
+use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Options, Span, Time, View,
-    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
 };
 use std::collections::BTreeSet;
 
@@ -49,6 +51,10 @@ pub(super) struct Availability {
     large_batches: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
+    /// Whether a member has received a request to change the configuration, from an operator or an etcd client.
+    has_change_request: bool,
+    /// When a member last answered a command with its result.
+    command_served_at: Time,
     /// The number of members.
     nodes: usize,
     /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
@@ -118,6 +124,7 @@ impl Availability {
     pub(super) fn reset(&mut self, nodes: u8) {
         self.nodes = usize::from(nodes);
         (self.next_check_at, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
+        (self.has_change_request, self.command_served_at) = (false, Time::ZERO);
         self.large_batches.clear();
         self.disturbed_until.clear();
         self.disturbed_until.resize(self.nodes * self.nodes, Time::ZERO);
@@ -153,6 +160,10 @@ impl Availability {
             let waiting = PendingRequest { connection, key, kind, since: now, requests_ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
+    }
+
+    pub(super) fn on_admin_request(&mut self, request: &Admin) {
+        self.has_change_request |= matches!(request, Admin::ChangeMembers { .. });
     }
 
     /// Records that the member sends or receives bulk data.
@@ -323,13 +334,11 @@ impl World {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|activity| &activity.waiting);
         let waiting = requests.map(|pending| pending.requests_ahead).fold(self.availability.queue_length(), usize::max);
-        let windows = waiting as u64 / self.scenario.cluster.window;
-        let queue = Span(election_timeout.0 / 2).times(windows);
+        let window = self.latest_configuration().window();
+        let queue = Span(election_timeout.0 / 2).times(waiting as u64 / window.min(self.scenario.cluster.window));
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
-        let may_end_epoch = self.outcome.counters.get(Counter::ChangesRequested) > 0;
-        let resend_time =
-            if may_end_epoch { self.resend_time(self.latest_configuration().window()) } else { Span::ZERO };
+        let resend_time = if self.availability.has_change_request { self.resend_time(window) } else { Span::ZERO };
         (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
     }
 
@@ -507,8 +516,14 @@ impl World {
             }
             ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
                 let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
-                // A long pause without requests is not an outage, so the streak starts again.
-                if now.since(streak.last) > self.scenario.cluster.options.election_timeout {
+                // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
+                let has_paused = now.since(streak.last) > self.scenario.cluster.options.election_timeout;
+                let leader_node = leader.and_then(|leader| self.processes[usize::from(leader.0)].node.as_ref());
+                let is_leader_busy = kind == RequestKind::Command
+                    && matches!(refusal, Refusal::Overloaded { .. })
+                    && self.availability.command_served_at > streak.first
+                    && leader_node.is_some_and(|node| node.queued_bytes() > 0);
+                if has_paused || is_leader_busy {
                     streak.first = now;
                 }
                 streak.last = now;
@@ -516,7 +531,12 @@ impl World {
                 self.check_refusals(id, kind, refusal, first);
             }
             ClientResponse::Refused { .. } => {}
-            _ => (*refusals, activity.has_served) = (None, true),
+            _ => {
+                (*refusals, activity.has_served) = (None, true);
+                if kind == RequestKind::Command {
+                    self.availability.command_served_at = now;
+                }
+            }
         }
     }
 

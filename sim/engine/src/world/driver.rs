@@ -669,6 +669,7 @@ impl World {
             Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
             Note::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
+            Note::Admin { request, .. } => self.availability.on_admin_request(request),
             Note::Applied { index, digest, state_hash, .. } => {
                 self.availability.on_execute(id, *digest, now);
                 self.fold_digest(index.0 ^ *state_hash);
