@@ -57,12 +57,14 @@ pub(super) struct Overload {
     applies: bool,
     next_sample: Time,
     has_load_begun: bool,
-    /// Whether a member has stopped, or a leader has stepped down because its disk was throttled.
+    /// Whether a member has stopped, or a throttled disk or link has cost the cluster its leader.
     has_crashed: bool,
     /// The most recent view whose leader opened its window, and when it did so.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
     capacity_changed_at: Option<Time>,
+    /// Until this time, heartbeats that waited on a throttled link may cause an election.
+    heartbeats_late_until: Time,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
@@ -223,6 +225,19 @@ impl World {
         self.observe_capacity_change();
     }
 
+    /// Records when the send buffer of a link will be empty. The link's send window was measured before a throttle
+    /// began, so it may fill the buffer of a throttled link with bytes that no heartbeat can overtake.
+    pub(super) fn observe_send_buffer(&mut self, (from, to): (u8, u8), drained_at: Time) {
+        let is_throttled = |end: u8| self.processes[usize::from(end)].impairment.bandwidth > 0;
+        if drained_at.since(self.now()) > Span(self.timeouts(1).0 / 2)
+            && from.max(to) < self.scenario.cluster.nodes
+            && (is_throttled(from) || is_throttled(to))
+        {
+            self.overload.heartbeats_late_until =
+                self.overload.heartbeats_late_until.max(drained_at + self.timeouts(1));
+        }
+    }
+
     /// Records the end of a probe, or of an operation from a `load` line.
     pub(super) fn observe_completion(&mut self, position: usize, succeeded: bool) {
         let OperationRecord { origin, request, .. } = &self.records[position];
@@ -271,6 +286,11 @@ impl World {
             Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
             // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
             Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => {
+                return self.observe_stop();
+            }
+            Note::Candidate { .. } | Note::SteppedDown { why: StepDown::NoQuorum, .. }
+                if self.now() < self.overload.heartbeats_late_until =>
+            {
                 return self.observe_stop();
             }
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {

@@ -121,7 +121,9 @@ impl World {
         let drained_at =
             &mut self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         *drained_at = now.max(*drained_at) + transfer_time;
-        *drained_at
+        let drained_at = *drained_at;
+        self.observe_send_buffer(link, drained_at);
+        drained_at
     }
 
     /// Like [`World::buffer_frame`], but in a run without limits the frame leaves at once, and `bytes` is not called.
