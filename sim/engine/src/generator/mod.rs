@@ -466,9 +466,9 @@ pub(super) mod tests {
             has_default_limits && (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
-        let runs = (0..600).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);
+        let runs = (0..900).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);
         let any_fired: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
-        assert!(any_fired.len() > 10, "{} of 600", any_fired.len());
+        assert!(any_fired.len() > 10, "{} of 900", any_fired.len());
         assert!(any_fired.iter().all(|fired| *fired), "at least the first fault of each plan fires");
     }
 
