@@ -175,9 +175,11 @@ impl<S: Service> Node<S> {
 
     // ---- Snapshot downloads by clients.
 
-    /// The snapshot that this node offers for a backup.
+    /// The snapshot that this node offers for a backup. A node that is stopping offers none: it no longer learns the
+    /// revision of a snapshot that becomes durable.
     pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
-        self.journal.snapshot().map(|&seal| DurableSnapshot { seal, revision: self.durable_snapshot_revision })
+        let seal = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
+        Some(DurableSnapshot { seal, revision: self.durable_snapshot_revision })
     }
 
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
