@@ -78,6 +78,10 @@ fn lower_dependent_limits(Cluster { options: Options { limits, .. }, store_limit
         limits.promise_bytes = limits.promise_bytes.min(limits.omitted_bytes);
         limits.fetch_bytes = limits.fetch_bytes.min(limits.omitted_bytes);
     }
+    if limits.disk_backlog_bytes < Limits::DEFAULT.disk_backlog_bytes {
+        // Each fetch exceeds such a backlog, so the next one waits for the retry timer. Small fetches are too slow.
+        (limits.fetch_entries, limits.fetch_bytes) = (Limits::DEFAULT.fetch_entries, Limits::DEFAULT.fetch_bytes);
+    }
     if store_limits.reply_bytes < WorkLimits::DEFAULT.reply_bytes {
         // A revision is fragmented only if its events exceed both limits.
         limits.watch_response_bytes = limits.watch_response_bytes.min(store_limits.reply_bytes);
