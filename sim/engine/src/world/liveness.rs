@@ -105,10 +105,23 @@ impl World {
 
     /// Makes every client write and then read.
     pub(super) fn begin_final_operations(&mut self) {
+        self.name_cluster_after_removals();
         for client_id in 0..self.scenario.cluster.clients {
             self.resume_client(client_id);
             self.clients[usize::from(client_id)].final_operations_left = FINAL_OPERATIONS;
             self.begin_final_operation(client_id);
+        }
+    }
+
+    /// Tells clients the id of the cluster, if members were removed. The given endpoints of a client may then be too
+    /// few to identify the cluster, and a real operator would update them.
+    fn name_cluster_after_removals(&mut self) {
+        let Some(ghost) = &self.ghost else { return };
+        let mut nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
+        if self.processes.iter().any(|process| ghost.is_removed(process.id))
+            && let Some(bootstrap) = nodes.find_map(|node| node.roster().bootstrapped)
+        {
+            self.clients.iter_mut().for_each(|client| client.machine.join(bootstrap.cluster));
         }
     }
 
