@@ -378,9 +378,14 @@ impl Replica {
         if view > self.promised && view.node == self.me {
             return turn.ignore(Ignored::Impostor);
         }
-        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, self.options.limits.log_gap_entries)) {
+        let gap = self.options.limits.log_gap_entries;
+        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
+            // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
+            // is wider than the gap, so the proposal itself shows what is chosen.
+            self.commits.note_chosen(Index(index.0.saturating_sub(gap as u64)));
+            self.fetch_if_missing(turn, view.node);
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.log.base() {
