@@ -658,6 +658,7 @@ impl World {
         self.mark_note(id, note);
         self.check_overload_note(id, note);
         self.observe_failover_note(note);
+        self.observe_full_log(id, note);
         self.waiters.on_note(id, note);
         self.check(|ghost| ghost.on_note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {

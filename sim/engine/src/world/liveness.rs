@@ -19,7 +19,8 @@
 //! - All stable members have executed everything that any of them had executed when the last client finished. This is
 //!   waived if the leader is not stable, because it may be cut off from some of them forever. The goal is fixed when
 //!   the last client finishes, because keep-alives add new entries all the time, and slower members would never catch
-//!   up with a moving goal.
+//!   up with a moving goal. It is also waived if a log has filled up, because the traffic of clients may then outrun
+//!   every snapshot transfer.
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
 //!   the same applied index.
 //!
@@ -34,7 +35,7 @@ use crate::{
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
-use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
+use iosdb_core::{Index, Node, NodeId, NodeSet, Note, Span, Time, View};
 
 /// Operations that each client must complete after the stable members are healed: a write and a read.
 pub(super) const FINAL_OPERATIONS: u8 = 2;
@@ -250,7 +251,20 @@ impl World {
     fn has_caught_up(&mut self) -> bool {
         let furthest = self.stable_applied_indexes().max().unwrap_or(Index::ZERO);
         let catch_up_index = *self.catch_up_index.get_or_insert(furthest);
-        self.leader_may_be_cut_off() || self.stable_applied_indexes().all(|index| index >= catch_up_index)
+        self.has_outrun_snapshot
+            || self.leader_may_be_cut_off()
+            || self.stable_applied_indexes().all(|index| index >= catch_up_index)
+    }
+
+    /// Records that a member replaces its snapshot because its log is full, which restarts any transfer of the old one.
+    #[inline]
+    pub(super) fn observe_full_log(&mut self, id: NodeId, note: &Note) {
+        if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)
+            && let Some(node) = &self.processes[usize::from(id.0)].node
+        {
+            let report = node.report();
+            self.has_outrun_snapshot |= [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit);
+        }
     }
 
     /// Whether the leader is not a stable member, so that it may be cut off from some stable members forever.

@@ -157,6 +157,8 @@ pub struct World {
     /// The highest index that a stable member had executed when the last client finished. All stable members must
     /// execute up to it.
     catch_up_index: Option<Index>,
+    /// Whether a full log has forced a new snapshot in the liveness phase.
+    has_outrun_snapshot: bool,
     /// The counters of the message budget when the current part of the liveness phase began.
     phase_start: Progress,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
@@ -309,7 +311,7 @@ impl World {
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
         self.healed_nodes = NodeSet::EMPTY;
-        self.catch_up_index = None;
+        (self.catch_up_index, self.has_outrun_snapshot) = (None, false);
         self.phase_start = Progress::default();
         self.settles_at = None;
         self.queue.clear();
