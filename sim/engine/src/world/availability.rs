@@ -18,10 +18,10 @@
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
 //! also wait behind a bulk transfer, for a bounded time.
 //!
-//! There are two exceptions. A leader that executes commands and has more commands queued may refuse those of any
-//! member for overload, because its queue gives the members no equal shares. If a cluster commits only one request at a
-//! time, client retries can overload it indefinitely. In such a cluster, the rules about answers cover only requests
-//! that need no leader.
+//! There are three exceptions. A member that receives a snapshot executes nothing, so it may refuse requests. A leader
+//! that executes commands and has more commands queued may refuse those of any member for overload, because its queue
+//! gives the members no equal shares. If a cluster commits only one request at a time, client retries can overload it
+//! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
 
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
@@ -169,6 +169,15 @@ impl Availability {
     /// Records that the member sends or receives bulk data.
     pub(super) fn on_bulk_transfer(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].last_transfer_at = now;
+    }
+
+    /// Restarts a member's streaks of refusals if a block of a snapshot arrives. A transfer takes a round trip for each
+    /// block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that it ends.
+    #[inline]
+    pub(super) fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
+        if matches!(message, PeerMessage::SnapshotChunk { .. }) {
+            self.members[usize::from(id.0)].refusals = [None; 2];
+        }
     }
 
     /// Records the large batches in a message that arrives.

@@ -150,6 +150,7 @@ impl World {
         }
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
+                self.availability.observe_catch_up(to, message);
                 if message_bytes(message) >= LARGE_PAYLOAD_BYTES as u64 {
                     self.availability.observe_bulk(message);
                     if self.resources.has_limits {
