@@ -30,7 +30,10 @@ pub struct ClientCheck {
     /// The deadlines of outstanding operations. If several operations share an id, at most the last one is listed.
     deadlines: BTreeMap<OperationId, Time>,
     identified_endpoints: BTreeSet<EndpointId>,
-    /// `None` until the client has chosen its cluster and then used an endpoint.
+    /// Whether the client is still looking for its cluster. If its driver names the cluster ([`Client::join`]), the
+    /// search lasts until a member is identified: the client may still return to an endpoint that has answered before.
+    is_searching: bool,
+    /// `None` until the client has found its cluster and then used an endpoint.
     current_endpoint: Option<EndpointId>,
     /// How often the current endpoint has failed since any member last answered.
     failures: u32,
@@ -65,6 +68,7 @@ impl ClientCheck {
             options,
             deadlines: BTreeMap::new(),
             identified_endpoints: BTreeSet::new(),
+            is_searching: true,
             current_endpoint: None,
             failures: 0,
             connect_not_before: Time::ZERO,
@@ -89,12 +93,14 @@ impl ClientCheck {
         if !outputs.iter().any(|output| matches!(output, ClientOutput::Note(ClientNote::Ignored(_)))) {
             self.record_answer(now, answer);
         }
+        let was_searching = self.is_searching;
+        self.is_searching &= had_cluster || client.cluster().is_none();
         for output in outputs {
-            // While it chooses its cluster, the client changes its endpoint without a backoff or a trace event.
-            self.current_endpoint.take_if(|_| !had_cluster);
+            // During the search, the client changes its endpoint without a backoff or a trace event.
+            self.current_endpoint.take_if(|_| was_searching);
             self.check_output(client, now, answer, output)?;
         }
-        self.current_endpoint.take_if(|_| !had_cluster);
+        self.current_endpoint.take_if(|_| was_searching);
         let timer = client.deadline().unwrap_or(Time::NEVER);
         let is_in_time = |deadline: &Time| now < *deadline && timer <= *deadline;
         require(self.deadlines.values().next().is_none_or(is_in_time), "misses the deadline of an operation")
@@ -160,6 +166,7 @@ impl ClientCheck {
             ClientOutput::Send { endpoint, ref request } => self.check_request(client, now, endpoint, request)?,
             ClientOutput::Note(ClientNote::Identified { endpoint, .. }) => {
                 self.identified_endpoints.insert(endpoint);
+                self.is_searching = false;
             }
             ClientOutput::Note(ClientNote::Moved { to, .. }) => {
                 require(self.current_endpoint.replace(to) != Some(to), "moves to its current endpoint")?;
