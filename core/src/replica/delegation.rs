@@ -94,6 +94,8 @@ impl Replica {
             Delegate::None => None,
             _ if self.is_overloaded_by_forwards(now) || self.is_too_large_to_delegate(batch) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
+            // The batch must not overtake the report of its index to `origin`.
+            Delegate::Rotate(_) if origin.is_some() => None,
             Delegate::Rotate(most) => {
                 let leader = self.role.leader_mut();
                 leader.delegation_count += 1;

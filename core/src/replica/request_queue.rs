@@ -28,7 +28,7 @@ use crate::{
     ids::{ConnectionId, Digest, Index, NodeId, Sequence, SessionId},
     interface::Note,
     message::{Refusal, RequestKey},
-    options::Options,
+    options::{Delegate, Options},
     time::Time,
 };
 use alloc::collections::{VecDeque, vec_deque};
@@ -190,13 +190,21 @@ impl RequestQueue {
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
-    /// Returns the batch and, if each follower's commands get batches of their own, the follower that forwarded them.
+    /// Returns the batch and its origin. If each follower's commands get batches of their own, the origin is the
+    /// follower that forwarded them. If delegates rotate, it is a follower that [needs](needs_index_first) the leader's
+    /// own `Accept`.
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first) = (turn.now, cut.index, waiters.len());
         let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
+        let mut origin = None;
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
+            if let (Delegate::Rotate(_), Some((follower, ..))) = (options.delegate, waiter.forwarded_as())
+                && needs_index_first(&command, cut.has_executed)
+            {
+                origin = Some(follower);
+            }
             if let Command::Request { session, sequence, payload, .. } = &mut command
                 && payload.len() >= LARGE_PAYLOAD_BYTES
                 && (cut.has_executed)(*session, *sequence)
@@ -231,7 +239,7 @@ impl RequestQueue {
             proposed: now,
             durable: None,
         });
-        (batch, room.origin.flatten())
+        (batch, origin.or(room.origin.flatten()))
     }
 
     /// Records when the proposal at `index` became durable on this disk.
@@ -337,6 +345,17 @@ impl RequestQueue {
         }
         let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
         (!waits_for_sync).then(|| permitted.max(since + delay))
+    }
+}
+
+/// Whether a forwarded command must not travel through a delegate. A follower that executes a command before it learns
+/// the command's index cannot answer its client. If the path through a delegate is faster than the leader's link to
+/// that follower, that happens to every attempt. So the leader itself sends the retry of an executed write, behind the
+/// report of its index. It does the same for every command of a session, whose retries it cannot recognise.
+fn needs_index_first(command: &Command, has_executed: HasExecuted) -> bool {
+    match command {
+        Command::Request { session, sequence, .. } => has_executed(*session, *sequence),
+        _ => true,
     }
 }
 
