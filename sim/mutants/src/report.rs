@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, path::Path};
 
 /// The name and description of each committed sample. The page lists the survivors of all but the last.
 const SAMPLES: [(&str, &str); 3] = [
-    ("fresh", "Mutants that were drawn after the last change of the simulator, and run once"),
+    ("fresh", "Mutants that were drawn after the work on the survivors of `before`, and run once"),
     ("after", "The mutants of `before`, in later code. Its authors could see which of them had survived"),
     ("before", "Commit 3c2a12ac, in which the simulator did not run the gateway"),
 ];
@@ -142,7 +142,7 @@ fn survivors(sample: &Sample, reasons: &Reasons) -> String {
 /// The page of the planted bugs, with the score as its first paragraph.
 fn with_score(page: &str, score: &Score) -> String {
     let line = format!(
-        "{SCORE_PREFIX} a program drew {} fresh mutants, of which {} are equivalent to the original. Of the others, \
+        "{SCORE_PREFIX} a program drew {} fresh mutants, including {} without any effect. Of the others, \
          the simulator catches {}, and the simulator or the tests of the mutant's crate catch {}: \
          [the scores](MUTANTS.md). The bugs below say less, because the authors of the oracles chose them.",
         score.total,
