@@ -107,8 +107,9 @@ async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revisi
 }
 
 pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
-    let (hash, _, current) = hash_at(call, Revision(0)).await?;
-    Ok(HashResponse { header: call.header(current), hash })
+    // Only the header says which revision was hashed. The store may have moved on since the first page.
+    let (hash, at, _) = hash_at(call, Revision(0)).await?;
+    Ok(HashResponse { header: call.header(at), hash })
 }
 
 pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse, Error> {
