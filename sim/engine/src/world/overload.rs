@@ -340,6 +340,10 @@ impl World {
                 }
             }
             PeerMessage::Forward { batch, .. } => self.overload.observe_requests(batch),
+            // A thrifty leader that is a phase 2 quorum by itself sends no `Accept`.
+            PeerMessage::Entries { entries, .. } => {
+                entries.iter().for_each(|(_, batch)| self.overload.observe_requests(batch));
+            }
             _ => {}
         }
         let bytes = message_bytes(message);
