@@ -284,7 +284,8 @@ pub enum StepDown {
     Renewed,
     /// No phase 1 quorum answered within an election timeout.
     TimedOut,
-    /// Another leader has committed a batch that this leader did not propose, or that this candidate is far behind.
+    /// Another leader has committed a batch that this leader did not propose. For a candidate: a promise shows that the
+    /// candidate's log is too far behind.
     Overtaken,
     /// The node shuts down.
     Stopping,

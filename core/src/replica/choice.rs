@@ -110,7 +110,7 @@ pub enum RequiredReports {
 }
 
 impl RequiredReports {
-    /// What a candidate requires. If two quorums share only one member, no rule can tolerate that member's false syncs.
+    /// The requirement of a candidate. If two quorums share only one member, no rule can tolerate its false syncs.
     pub fn for_election(quorums: &QuorumSystem) -> Self {
         if quorums.overlap_in_two_members() { Self::Phase1Quorum } else { Self::OneOfEachPhase2Quorum }
     }

@@ -88,7 +88,7 @@ impl Delegations {
 impl Replica {
     // ---- The leader: the choice of a delegate.
 
-    /// The replica that runs phase 2 for `batch`. `origin` is the follower that forwarded its commands.
+    /// The replica that runs phase 2 for `batch`. `origin` is a follower that forwarded commands in it.
     pub(super) fn next_coordinator(&mut self, now: Time, batch: &Batch, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,

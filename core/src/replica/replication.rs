@@ -383,7 +383,7 @@ impl Replica {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
-            // is wider than the gap, so the proposal itself shows what is chosen.
+            // is wider than the gap, so every index up to one gap below the proposal is chosen.
             self.commits.note_chosen(Index(index.0.saturating_sub(gap as u64)));
             self.fetch_if_missing(turn, view.node);
             return turn.ignore(Ignored::OutOfRange);
