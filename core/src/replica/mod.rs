@@ -292,7 +292,7 @@ impl Replica {
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
             PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(turn, from, view, &wanted),
             PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
-            PeerMessage::Reject { view, promised } => self.reject_received(turn, view, promised),
+            PeerMessage::Reject { view, promised } => self.reject_received(turn, from, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
                 self.accept_received(turn, from, replication::Accept { view, index, batch, commit_index, coordinator });
             }

@@ -20,7 +20,8 @@
 //!
 //! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
 //! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
-//! on a high promise can rejoin (H16).
+//! on a high promise can rejoin (H16). A member that rejects the new view too no longer counts as a follower. So of two
+//! leaders that depose each other, one soon lacks its quorum and steps down.
 //!
 //! # When a link breaks
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
@@ -562,13 +563,19 @@ impl Replica {
         }
     }
 
-    pub(super) fn reject_received(&mut self, turn: &mut Turn, view: View, promised: View) {
+    pub(super) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         if view != self.promised || promised <= view {
             return turn.ignore(Ignored::OldView);
         }
         match &self.role {
-            Role::Leader(_) => self.higher_promise_seen(turn, promised),
+            Role::Leader(_) => {
+                self.higher_promise_seen(turn, promised);
+                if let Role::Leader(leader) = &mut self.role {
+                    // The view was not renewed, so the sender is lost as a follower.
+                    leader.acks.remove(&from);
+                }
+            }
             Role::Candidate(_) => {
                 // Retry with a higher view soon, but not at once: the holder of that promise may be about to lead.
                 self.become_follower(turn, StepDown::HigherPromise);
