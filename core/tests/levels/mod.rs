@@ -7,9 +7,9 @@
 mod recording;
 
 use iosdb_core::{
-    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, NodeId, NodeStep, OpenError, Options, Output,
-    RamCluster, RamDisk, Span, StepObserver,
-    message::{Admin, ClientRequest},
+    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, Input, NodeId, NodeStep, OpenError, Options,
+    Output, RamCluster, RamDisk, Span, StepObserver,
+    message::{Admin, ClientRequest, PeerMessage},
 };
 use iosdb_store::Store;
 
@@ -50,7 +50,7 @@ const N0: NodeId = NodeId(0);
 
 type Cluster = RamCluster<Store, DiskLog>;
 
-/// The disk operations of the only member.
+/// The disk operations of all members.
 #[derive(Default)]
 struct DiskLog(Vec<DiskAction>);
 
@@ -136,5 +136,23 @@ fn downgrade_works_until_level_is_raised() {
         let at = written.iter().position(is_change).expect("the change is written");
         assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(new)).count(), 2);
         assert_eq!(restart(&mut cluster, old).err(), Some(OpenError::Level(new)));
+    }
+}
+
+#[test]
+fn a_member_accepts_no_batch_above_its_level() {
+    let configuration = RamCluster::new(3, Store::default()).configuration;
+    let options = Options { level: 1, ..Options::default() };
+    let mut cluster = Cluster::formatted(configuration, options, Store::default(), DiskLog::default());
+    cluster.start_all();
+    assert!(cluster.elect(N0));
+    let status = cluster.node(N0).unwrap().status();
+    for (level, is_accepted) in [(2, false), (1, true)] {
+        let batch = Batch::change(&Change { level, ..cluster.node(N0).unwrap().roster().as_change() });
+        let (view, index, commit_index) = (status.view, status.commit_index.next(), status.commit_index);
+        let message = PeerMessage::Accept { view, index, batch, commit_index, coordinator: N0 };
+        cluster.observer.0.clear();
+        cluster.step(NodeId(1), Input::Peer { from: N0, message });
+        assert_eq!(!cluster.observer.0.is_empty(), is_accepted, "level {level}");
     }
 }

@@ -162,6 +162,8 @@ impl Harness {
 
     /// Performs the oldest pending operation and reports its completion. Returns false if there is none.
     fn step(&mut self) -> bool {
+        let is_removal = |output: &&Output| matches!(output, Output::Disk { action: DiskAction::Remove { .. }, .. });
+        assert!(self.pending.iter().filter(is_removal).count() <= 1, "files are removed one at a time");
         let Some(Output::Disk { op, action }) = self.pending.pop_front() else { return false };
         self.segments_created += usize::from(matches!(action, DiskAction::Create { file: FileId::Segment(_), .. }));
         self.disk.perform(&action);

@@ -159,7 +159,8 @@ fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() 
     };
     assert!(reported_after_damaging(&[]).is_empty());
     assert_eq!((reported_after_damaging(&[0]), reported_after_damaging(&[4, 5])), (vec![], vec![]));
-    assert_eq!(reported_after_damaging(&[1, 5]), [1, 5]);
+    assert_eq!((reported_after_damaging(&[1, 2]), reported_after_damaging(&[3, 4])), (vec![], vec![]));
+    assert_eq!((reported_after_damaging(&[1, 5]), reported_after_damaging(&[2, 3])), (vec![1, 5], vec![2, 3]));
 }
 
 #[test]

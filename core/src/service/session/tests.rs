@@ -219,6 +219,17 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!(log.machine.sessions(), 0, "at the maximum log time, sessions expire without an endless loop");
 }
 
+#[test]
+fn a_longer_session_ttl_applies_to_open_sessions() {
+    let mut log = Log::new(1);
+    let configuration = Configuration::new(Default::default()).unwrap();
+    log.machine.configure(&configuration);
+    log.apply(configuration.session_ttl().0 - 1, &[]);
+    assert_eq!(log.machine.sessions(), 1);
+    log.apply(configuration.session_ttl().0, &[]);
+    assert_eq!(log.machine.sessions(), 0);
+}
+
 /// A stamp from the leader of `round`, which had executed the log up to `base_index` when it began to issue log time.
 fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
     Stamp { time: Time(time), view: View { round, node: NodeId(1) }, base_index: Index(base_index) }
@@ -288,6 +299,12 @@ fn snapshot_parts_are_classified_and_an_aborted_snapshot_leaves_nothing_behind()
         part.clear();
     }
     assert_eq!(kinds, ["other", "session", "session"]);
+}
+
+#[test]
+fn a_snapshot_part_without_a_known_tag_is_invalid() {
+    let mut log = Log::new(0);
+    assert!(!log.machine.restore(&[]) && !log.machine.restore(&[0xff]));
 }
 
 #[test]

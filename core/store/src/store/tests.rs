@@ -488,6 +488,9 @@ fn mass_lease_expiry_spans_several_batches() {
     // Before each batch, whole leases are revoked until ten thousand keys are deleted. Here that takes two leases, and
     // the third is revoked before the next batch.
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
+    let mut reply = Vec::new();
+    harness.store.query(&encode(&[Operation::ShowLease { lease: LeaseId(3), keys: false }]).unwrap(), &mut reply);
+    assert_eq!(show(&reply), "refused: lease 3 has ended or never existed", "a lease ends before it is revoked");
     assert_eq!(harness.store.next_expiry(), Some(harness.log_time), "the next expiry is never in the past");
     harness.check(&[Operation::count(Keys::ALL)], 22, "0");
 }

@@ -33,6 +33,16 @@ fn a_count_at_a_revision_ignores_the_changes_of_its_own_request() {
     assert!(show(&harness.run(&[put(b"k", b"v"), count])).ends_with(&format!("; {before}")));
 }
 
+#[test]
+fn a_key_whose_last_change_was_freed_can_be_prefetched() {
+    let mut harness = Harness::default();
+    (0..300).for_each(|key| _ = harness.run(&[put(key.to_string().as_bytes(), b"")]));
+    harness.run(&[Operation::Compact { revision: harness.store.revision() }]);
+    let request = encode(&[put(b"200", b"")]).unwrap();
+    harness.store.prefetch([&request[..]].into_iter());
+    assert_eq!(show(&harness.run_encoded(&request)), "ok");
+}
+
 /// Other tests compare whole stores, so they rely on the equality of histories.
 #[test]
 fn histories_are_equal_only_with_the_same_changes_and_compaction() {
