@@ -234,7 +234,22 @@ impl Client {
         self.record_result(turn, source, tag);
         self.record_activity(tag);
         self.retry_budget.add_token();
+        let is_write = self.operations.get_mut(tag).is_write();
         self.complete(turn, tag, outcome);
+        if is_write {
+            self.expedite_blocking_write(turn.now);
+        }
+    }
+
+    /// Ends the overload delay of the oldest write if no sequence number is left for other writes. Otherwise the client
+    /// would send nothing during that delay. Each such retry needs another write's success, so it cannot feed itself.
+    fn expedite_blocking_write(&mut self, now: Time) {
+        let full_session = self.session.as_ref().filter(|session| !session.has_room(self.ordinary_in_flight_max()));
+        let Some(oldest) = full_session.and_then(|session| session.in_flight().next()) else { return };
+        let operation = self.operations.get_mut(oldest);
+        if matches!(operation.phase(), Phase::Waiting(_)) && operation.was_refused_for_overload() {
+            self.operations.set_phase(oldest, Phase::Waiting(now));
+        }
     }
 
     /// Records a successful answer. If it belongs to the attempt that is open on this connection, the endpoint's

@@ -40,6 +40,7 @@
 //! plus jitter, and retries within a [budget](retry_budget). If too little time would be left by then, the operation
 //! ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases its
 //! sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write waits.
+//! A write with a lost attempt keeps its number. If it then blocks all others, it is retried when a write succeeds.
 //! Lease refreshes are *urgent*: they have priority over other writes, and have [reserved sequence numbers](sending).
 //!
 //! A quorum read (`ReadMode::Participant`) keeps that mode only for its first attempt. It needs a phase 1 quorum, which

@@ -118,8 +118,7 @@ impl Client {
                 self.send(turn, tag, attempt);
             }
         }
-        let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
-        let ordinary_max = self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved);
+        let ordinary_max = self.ordinary_in_flight_max();
         while let Some(tag) = self.operations.first_queued()
             && let Some(session) = &mut self.session
             && is_session_usable
@@ -131,6 +130,12 @@ impl Client {
             }
             self.send(turn, tag, attempt);
         }
+    }
+
+    /// The number of sequence numbers above `acked` that writes other than lease refreshes may use.
+    pub(super) fn ordinary_in_flight_max(&self) -> usize {
+        let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
+        self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved)
     }
 
     /// Whether the last suggestion of an election was sent on this connection.

@@ -112,29 +112,27 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
     assert!(!harness.script.contains("GaveUpSession"));
 }
 
+/// The write with the lost attempt then blocks the session, so the other write's success ends its delay.
 #[test]
 fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
     let mut harness = Harness::new(1);
     harness.start_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
-    harness.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).advance_time(Span::secs(1)).check(
-        expect![[r#"
-        > submit o1 Write
-          e0 <- write 1/0 #2 acked 0: p1
-        > submit o2 Write
-        > e0 says refused: leader stepped down; outcome unknown
-        > wake
-          (Retried { operation: OperationId(1), attempt: 2 })
-          e0 <- write 1/0 #2 acked 0: p1
-        > e0 says refused: overloaded: too many requests are waiting
-          e0 <- write 1/0 #3 acked 1: p2
-        > e0 says refused: overloaded: too many requests are waiting
-        > e0 says written 1/0 #3
-          o2 done at 3: OK
-        > 1s pass
-          (Retried { operation: OperationId(1), attempt: 3 })
-          e0 <- write 1/0 #2 acked 1: p1
-    "#]],
-    );
+    harness.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).check(expect![[r#"
+            > submit o1 Write
+              e0 <- write 1/0 #2 acked 0: p1
+            > submit o2 Write
+            > e0 says refused: leader stepped down; outcome unknown
+            > wake
+              (Retried { operation: OperationId(1), attempt: 2 })
+              e0 <- write 1/0 #2 acked 0: p1
+            > e0 says refused: overloaded: too many requests are waiting
+              e0 <- write 1/0 #3 acked 1: p2
+            > e0 says refused: overloaded: too many requests are waiting
+            > e0 says written 1/0 #3
+              o2 done at 3: OK
+              (Retried { operation: OperationId(1), attempt: 3 })
+              e0 <- write 1/0 #2 acked 1: p1
+        "#]]);
 }
 
 #[test]

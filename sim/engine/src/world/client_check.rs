@@ -8,7 +8,8 @@
 //! - A connection carries only `Members` requests until its member is identified.
 //! - New connections and attempts go to the current endpoint, and the trace reports each change of that endpoint.
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
-//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader.
+//! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. The oldest write
+//!   of a session may skip that wait once for each write that succeeds.
 //! - Suggestions of an election are at least `backoff_max` apart.
 //! - A session is neither kept alive nor abandoned early, and is closed only after the last operation.
 
@@ -17,7 +18,10 @@ use iosdb_core::{
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
     message::{Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 /// A client follows a member's `retry_after` up to this delay.
 const RETRY_AFTER_MAX: Span = Span::secs(5);
@@ -33,6 +37,8 @@ pub struct ClientCheck {
     /// Whether the client is still looking for its cluster. If its driver names the cluster ([`Client::join`]), the
     /// search lasts until a member is identified: the client may still return to an endpoint that has answered before.
     is_searching: bool,
+    /// Whether a write has succeeded since the client last retried a write early.
+    may_expedite: bool,
     /// `None` until the client has found its cluster and then used an endpoint.
     current_endpoint: Option<EndpointId>,
     /// How often the current endpoint has failed since any member last answered.
@@ -53,6 +59,7 @@ enum Answer {
     Disconnected(EndpointId),
     Registered { ttl: Span },
     Done { tag: u64 },
+    Written,
     Expired,
     Refused { request: RequestKey, retry_after: Span },
     Other,
@@ -69,6 +76,7 @@ impl ClientCheck {
             deadlines: BTreeMap::new(),
             identified_endpoints: BTreeSet::new(),
             is_searching: true,
+            may_expedite: false,
             current_endpoint: None,
             failures: 0,
             connect_not_before: Time::ZERO,
@@ -125,6 +133,7 @@ impl ClientCheck {
         match *response {
             ClientResponse::Registered { ttl, .. } => Answer::Registered { ttl },
             ClientResponse::Done { tag } => Answer::Done { tag },
+            ClientResponse::Written { .. } => Answer::Written,
             ClientResponse::Refused { request, ref refusal } => match *refusal {
                 Refusal::Expired => Answer::Expired,
                 Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => Answer::Other,
@@ -149,6 +158,7 @@ impl ClientCheck {
                 self.retry_not_before.clear();
             }
             Answer::Done { tag } if tag == session_tag => self.session_active_at = sent_at,
+            Answer::Written => self.may_expedite = true,
             Answer::Refused { request, retry_after } => {
                 self.retry_not_before.insert(request, now + retry_after.min(RETRY_AFTER_MAX) + self.backoff_min(1));
             }
@@ -203,7 +213,10 @@ impl ClientCheck {
             self.session_request = (request.tag, now);
         }
         let not_before = self.retry_not_before.remove(&request.key());
-        require(not_before.is_none_or(|at| now >= at), "repeats a refused request without a backoff")?;
+        if not_before.is_some_and(|at| now < at) {
+            let is_oldest = matches!(request.body, Body::Write { sequence, acked, .. } if sequence.0 == acked.0 + 1);
+            require(is_oldest && mem::take(&mut self.may_expedite), "repeats a refused request without a backoff")?;
+        }
         self.check_is_current(endpoint)
     }
 
