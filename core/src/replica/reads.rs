@@ -287,6 +287,9 @@ impl Replica {
             let promised = self.promised;
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
+        if self.ignores_leader(view, turn.now) {
+            return self.learn_commit_index(turn, view, commit_index);
+        }
         self.follow_leader(turn, view);
         if self.has_given_up_leader(turn) {
             return self.learn_commit_index(turn, view, commit_index);

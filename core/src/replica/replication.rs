@@ -348,6 +348,9 @@ impl Replica {
             return false;
         }
         self.observe_view(turn, from, view);
+        if from == view.node {
+            self.detect_unheard_acceptance(turn, view, index);
+        }
         true
     }
 
@@ -405,7 +408,7 @@ impl Replica {
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
     pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
-        if from == view.node || view > self.promised {
+        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.promised {
             self.follow_leader(turn, view);
         }
     }

@@ -38,6 +38,11 @@
 //! a pre-vote. Until then, the leader continues to answer reads. If a lease keeps the follower from supporting the
 //! other member, the follower stops renewing that lease.
 //!
+//! A follower may also hear a leader that does not hear it. If such a follower still gets retransmissions of the batch
+//! that stays uncommitted, the leader lacks its acceptance. So that follower starts the pre-vote itself. It answers
+//! no heartbeat until the batch is committed or the retransmissions end. With leases, such a pre-vote makes the other
+//! followers stop renewing as well. So it can end a leader's reads even if no other member can be elected.
+//!
 //! # When a client suggests an election
 //! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
 //! does. It is harmless from any sender and at any rate:
@@ -106,11 +111,21 @@ pub(super) struct LeaderProgress {
     since: Time,
     /// Whether this follower has stopped acknowledging heartbeats, and so renewing the leader's lease.
     has_stopped_renewing: bool,
+    /// Whether the stalled leader has retransmitted that batch although this follower had reported its acceptance.
+    was_retransmitted: bool,
+    /// Until this time the follower ignores its leader, whose messages would end the pre-vote and renew the lease.
+    ignores_leader_until: Time,
 }
 
 impl LeaderProgress {
     pub(super) fn new(now: Time) -> Self {
-        Self { next: (View::ZERO, Index::ZERO), since: now, has_stopped_renewing: false }
+        Self {
+            next: (View::ZERO, Index::ZERO),
+            since: now,
+            has_stopped_renewing: false,
+            was_retransmitted: false,
+            ignores_leader_until: Time::ZERO,
+        }
     }
 }
 
@@ -232,9 +247,31 @@ impl Replica {
         let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
         // A member whose own disk stalls never gives up its leader, because it cannot support another one.
         if next != self.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
-            self.progress = LeaderProgress { next, since: turn.now, has_stopped_renewing: false };
+            self.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
         }
         self.progress.has_stopped_renewing
+    }
+
+    /// Called before a proposal of the leader is stored. Makes an election due if the proposal shows that the leader is
+    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance.
+    #[inline]
+    pub(super) fn detect_unheard_acceptance(&mut self, turn: &Turn, view: View, index: Index) {
+        let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(turn.now);
+        if is_stalled
+            && index > self.log.commit_index()
+            && !self.withheld.holds_acceptance(index)
+            && mem::replace(&mut self.progress.was_retransmitted, true)
+        {
+            // Retransmissions are about an election timeout apart, so the silence lasts as long as they do.
+            self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(STALL_TIMEOUTS);
+            self.timers[Timer::Election] = turn.now;
+        }
+    }
+
+    /// Whether messages of the leader of `view` do not count as contact, and its heartbeats get no answer.
+    #[inline]
+    pub(super) fn ignores_leader(&self, view: View, now: Time) -> bool {
+        now < self.progress.ignores_leader_until && self.progress.next == (view, self.log.commit_index().next())
     }
 
     /// Whether the leader's next batch has stayed uncommitted for too long.

@@ -9,10 +9,11 @@
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. The rule ends when
 //! the member promises another view, begins a pre-vote, or stops. A member with an uncommitted batch may support an
-//! election earlier, because its leader might be unable to commit.
+//! election earlier, because its leader might be unable to commit. It may start one if the leader repeats a proposal
+//! that has stayed uncommitted for two election timeouts.
 
 use crate::subject::AnyService;
-use iosdb_core::{Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
+use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
 
 /// What a member has last heard from its leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,6 +22,8 @@ pub struct LeaderContact {
     arriving: Option<Heartbeat>,
     /// The latest heartbeat that the member has acknowledged without waiting for its disk.
     acknowledged: Option<Heartbeat>,
+    /// The member's commit index, and the time of the last heartbeat at which it was new or no batch waited above it.
+    commit_index: (Index, Time),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +45,15 @@ impl LeaderContact {
                 let (status, missing_at) = (node.status(), now + options.election_timeout);
                 let has_uncommitted_batch = status.last > status.commit_index;
                 self.arriving = Some(Heartbeat { leader, arrived_at: now, missing_at, has_uncommitted_batch });
+                if self.commit_index.0 != status.commit_index || !has_uncommitted_batch {
+                    self.commit_index = (status.commit_index, now);
+                }
+            }
+            Input::Peer { from, message: PeerMessage::Accept { index, .. } } => {
+                self.on_proposal(now, options, from, index)
+            }
+            Input::Peer { from, message: PeerMessage::AcceptDigest(ref accept) } => {
+                self.on_proposal(now, options, from, accept.index);
             }
             Input::Link { peer, up: false } => {
                 if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
@@ -50,6 +62,14 @@ impl LeaderContact {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Ends the rule if the leader repeats the proposal that has been waiting for two election timeouts.
+    fn on_proposal(&mut self, now: Time, options: &Options, from: NodeId, index: Index) {
+        let (commit_index, since) = self.commit_index;
+        if index == commit_index.next() && now.since(since) >= options.election_timeout.times(2) {
+            self.acknowledged.take_if(|last| last.leader == from);
         }
     }
 
