@@ -51,8 +51,9 @@ pub(super) struct Availability {
     large_batches: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
-    /// Whether a member has received a request to change the configuration, from an operator or an etcd client.
-    has_change_request: bool,
+    /// Whether a leader may propose a whole window of no-ops at once. It does so to end an epoch, and to let a member
+    /// repair an incomplete log.
+    may_fill_window: bool,
     /// When a member last answered a command with its result.
     command_served_at: Time,
     /// The number of members.
@@ -124,7 +125,7 @@ impl Availability {
     pub(super) fn reset(&mut self, nodes: u8) {
         self.nodes = usize::from(nodes);
         (self.next_check_at, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
-        (self.has_change_request, self.command_served_at) = (false, Time::ZERO);
+        (self.may_fill_window, self.command_served_at) = (false, Time::ZERO);
         self.large_batches.clear();
         self.disturbed_until.clear();
         self.disturbed_until.resize(self.nodes * self.nodes, Time::ZERO);
@@ -163,7 +164,11 @@ impl Availability {
     }
 
     pub(super) fn on_admin_request(&mut self, request: &Admin) {
-        self.has_change_request |= matches!(request, Admin::ChangeMembers { .. });
+        self.may_fill_window |= matches!(request, Admin::ChangeMembers { .. });
+    }
+
+    pub(super) fn on_incomplete_log(&mut self) {
+        self.may_fill_window = true;
     }
 
     /// Records that the member sends or receives bulk data.
@@ -337,8 +342,8 @@ impl World {
     /// window of queued requests. It uses the current length of the queue, or the length when a waiting request
     /// arrived, whichever is greatest.
     ///
-    /// Finally, the no-ops that end an epoch are all sent together. If they are lost, requests wait until the last
-    /// no-op is resent.
+    /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
+    /// requests wait until the last no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|activity| &activity.waiting);
@@ -347,7 +352,7 @@ impl World {
         let queue = Span(election_timeout.0 / 2).times(waiting as u64 / window.min(self.scenario.cluster.window));
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
-        let resend_time = if self.availability.has_change_request { self.resend_time(window) } else { Span::ZERO };
+        let resend_time = if self.availability.may_fill_window { self.resend_time(window) } else { Span::ZERO };
         (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
     }
 
