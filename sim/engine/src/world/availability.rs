@@ -419,7 +419,11 @@ impl World {
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
             return self.report_violation(Oracle::Availability, text);
         }
-        let last_followed_at = |id: NodeId| self.availability.members[usize::from(id.0)].last_followed_at;
+        // The set need not follow a leader outside it, so the time counts from the end of the last such leader.
+        let activity = |id: NodeId| &self.availability.members[usize::from(id.0)];
+        let outsiders = self.processes.iter().map(|process| process.id).filter(|id| !healthy.contains(*id));
+        let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);
+        let last_followed_at = |id: NodeId| activity(id).last_followed_at.max(outsider_led_at);
         if let Some(leader) = leader.filter(|leader| healthy.contains(*leader))
             && let Some(straggler) = healthy.iter().find(|id| now.since(last_followed_at(*id)) > bound)
         {
