@@ -234,9 +234,16 @@ impl World {
     }
 
     /// Marks a link as disturbed if a message is late or lost.
+    ///
+    /// A full queue may drop every retransmission of a proposal and pass every heartbeat, because both come at fixed
+    /// intervals. A member that hears its leader and lacks the proposal has no reason for an election. So that member
+    /// is disturbed too.
     #[inline]
-    pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, arrivals: Arrivals) {
+    pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
         let now = self.queue.now();
+        if arrivals.full && matches!(message, PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_)) {
+            self.availability.disturb(to, now);
+        }
         match arrivals.iter().next() {
             Some(at) if self.is_timely(at) => {}
             late => self.availability.disturb_link(from, to, late.unwrap_or(now)),

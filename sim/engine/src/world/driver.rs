@@ -386,7 +386,7 @@ impl World {
         message: PeerMessage,
     ) {
         let arrivals = self.send_on_link(leaves_at, (from.0, to.0), key);
-        self.observe_delay(from, to, arrivals);
+        self.observe_delay(from, to, &message, arrivals);
         let subject = key.subject;
         let message_id = self.next_message_id();
         if self.listener.is_some() {
