@@ -339,6 +339,8 @@ impl World {
                     self.report_violation(Oracle::Amplification, text);
                 }
             }
+            // As in `check_request`: clients repeat their requests until the follower notices that its leader is gone.
+            PeerMessage::Forward { .. } if self.has_just_stepped_down(to) => return,
             PeerMessage::Forward { batch, .. } => self.overload.observe_requests(batch),
             // A thrifty leader that is a phase 2 quorum by itself sends no `Accept`.
             PeerMessage::Entries { entries, .. } => {
@@ -353,7 +355,8 @@ impl World {
         self.outcome.checks.count(Oracle::Amplification);
         let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
-        let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes);
+        // A leader that needs no other member may send an executed request only as part of a snapshot.
+        let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes.max(self.overload.goodput_bytes));
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
             let text =
                 format!("{from} has sent {to} {link_bytes} bytes for {distinct_bytes} bytes of distinct requests");
@@ -377,6 +380,12 @@ impl World {
                 self.report_violation(Oracle::Amplification, text);
             }
         }
+    }
+
+    /// Whether a member has stopped leading so recently that its followers may still forward to it.
+    fn has_just_stepped_down(&self, id: NodeId) -> bool {
+        let is_recent = self.now().since(self.availability.last_led_at(id)) <= self.timeouts(3);
+        is_recent && self.processes[usize::from(id.0)].leading.is_none()
     }
 
     /// Whether a member knows a leader that still leads.
