@@ -128,9 +128,13 @@ impl World {
     /// Called when a node with a damaged disk has finished a group commit. If the node reports that its log and state
     /// are complete, its disk counts as clean again. The repairs are durable by then, because a group commit writes all
     /// waiting records and no other disk operation is pending.
+    ///
+    /// A disk with unsynced writes of an earlier process stays damaged. The damage may have destroyed their durable
+    /// copies, and then the repair relies on records that a power loss removes.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
         let has_work_left = process.paused
+            || process.disk.has_unsynced_writes()
             || process.disk.in_flight().next().is_some()
             || matches!(process.deadline, Some((_, Timer::Turn)));
         let Some(node) = process.node.as_ref().filter(|_| !has_work_left) else { return };

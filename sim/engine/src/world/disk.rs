@@ -115,6 +115,11 @@ impl SimDisk {
         self.before_lie = Some(self.files.clone());
     }
 
+    /// Whether a file has writes that a power loss may undo.
+    pub fn has_unsynced_writes(&self) -> bool {
+        self.files.iter().any(|file| !file.unsynced.is_empty())
+    }
+
     pub fn is_lying(&self) -> bool {
         self.before_lie.is_some()
     }
