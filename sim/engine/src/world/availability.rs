@@ -240,14 +240,17 @@ impl World {
 
     /// Marks a link as disturbed if a message is late or lost.
     ///
-    /// A full queue may drop every retransmission of a proposal and pass every heartbeat, because both come at fixed
-    /// intervals. A member that hears its leader and lacks the proposal has no reason for an election. So that member
-    /// is disturbed too.
+    /// A full queue may pass every heartbeat and drop every retransmission, because both come at fixed intervals. The
+    /// same holds for their answers. A follower that lacks the proposal, or has learned from a delegate that it is
+    /// chosen, has no reason for an election. So that follower is disturbed too.
     #[inline]
     pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
         let now = self.queue.now();
-        if arrivals.full && matches!(message, PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_)) {
-            self.availability.disturb(to, now);
+        match message {
+            _ if !arrivals.full => {}
+            PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_) => self.availability.disturb(to, now),
+            PeerMessage::Accepted { .. } => self.availability.disturb(from, now),
+            _ => {}
         }
         match arrivals.iter().next() {
             Some(at) if self.is_timely(at) => {}
