@@ -105,7 +105,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
     loop {
         let deadline = [stream.retry_at, stream.notify_at].into_iter().flatten().min();
         match call.next_event(deadline).await {
-            CallEvent::Message(message) => stream.handle(decode(message)?).await,
+            CallEvent::Message(message) => stream.handle(decode(message)?).await?,
             // The watches continue after the client's last message. A client of the JSON gateway, for example, sends
             // all its requests at once.
             CallEvent::EndOfMessages => {}
@@ -117,14 +117,15 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
 }
 
 impl WatchStream<'_> {
-    async fn handle(&mut self, request: WatchRequest) {
+    async fn handle(&mut self, request: WatchRequest) -> Result<(), Error> {
         self.handled_count += 1;
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
+            Some(RequestUnion::CreateRequest(create)) => self.create(create).await?,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => self.request_stream_progress().await,
             None => {}
         }
+        Ok(())
     }
 
     async fn cancel(&mut self, id: i64) {
@@ -143,7 +144,7 @@ impl WatchStream<'_> {
         WatchResponse { header: self.call.local_header(), ..Default::default() }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) {
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
         let id = match create.watch_id {
             0 => (self.next_auto_id..).find(|id| !self.is_id_in_use(*id)).expect("some id is free"),
             id => id,
@@ -160,11 +161,12 @@ impl WatchStream<'_> {
         if let Some(why) = refusal {
             let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
             let refusal = WatchResponse { watch_id, created: true, canceled: true, cancel_reason, ..self.response() };
-            return self.call.send(&refusal).await;
+            self.call.send(&refusal).await;
+            return Ok(());
         }
         let (start, header) = match Revision(create.start_revision.cast_unsigned()) {
             Revision(0) => {
-                let current = self.current_revision().await;
+                let current = self.current_revision().await?;
                 (current.next(), self.call.header(current))
             }
             start => (start, self.response().header),
@@ -197,23 +199,25 @@ impl WatchStream<'_> {
         if create.progress_notify {
             self.notify_at.get_or_insert(self.call.now() + self.call.limits().progress_interval);
         }
+        Ok(())
     }
 
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
-    /// read.
-    async fn current_revision(&mut self) -> Revision {
+    /// read. Fails at a learner, which serves no such read, so that the client moves to another member.
+    async fn current_revision(&mut self) -> Result<Revision, Error> {
         if self.messages_before_read < self.handled_count {
             let received = self.call.received_count();
-            // A failed read is retried, because returning its error would end all watches of the stream.
+            // Any other failed read is retried, because returning its error would end all watches of the stream.
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
+                    Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };
             (self.messages_before_read, self.cached_revision) = (received, revision);
         }
-        self.cached_revision
+        Ok(self.cached_revision)
     }
 
     /// Opens a watch at the member, from its next revision.

@@ -11,7 +11,7 @@ use crate::messages::{
 };
 use iosdb_core::{
     Span,
-    message::{ClientResponse, Refusal},
+    message::{ClientResponse, Refusal, Role},
 };
 
 fn open(world: &mut World) -> TestCall {
@@ -283,4 +283,15 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
         let expected = if is_served { (12, false, "") } else { (0, true, reason) };
         assert_eq!((with_prev_kv, response.canceled, &*response.cancel_reason), expected);
     }
+}
+
+#[test]
+fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
+    let mut world = World::new();
+    world.role = Role::Learner;
+    let mut stream = open(&mut world);
+    create(&mut stream, watch("a", 1));
+    create(&mut stream, watch("a", 0));
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
+    assert_eq!(stream.failure().expect("the stream has ended").1, "etcdserver: rpc not supported for learner");
 }
