@@ -430,7 +430,10 @@ impl Replica {
         } else {
             let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to };
             turn.send(NodeSet::only(from), prepare);
-            // A long promise may take more round trips than fit into an election timeout.
+            // A long promise may take more round trips than fit into an election timeout. An empty request shows the
+            // members that have finished theirs that this candidate is alive, so that they do not campaign meanwhile.
+            let finished = candidate.answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node);
+            turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view: promise.view, wanted: Vec::new() });
             self.extend_candidacy(turn);
         }
     }
