@@ -1,7 +1,9 @@
 //! Member startup in a difficult environment: unknown host names, addresses that the machine does not have, and a log
 //! that nobody reads.
 
-use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, unique_loopback_address};
+use crate::fixture::{
+    Cluster, IOS, Process, TIMEOUT, clean, connect, dev::free_ports, eventually, http::get, unique_loopback_address,
+};
 use iosdb_client::driver::ask_report;
 use iosdb_core::{NodeId, Span};
 use rustix::process::Signal;
@@ -74,7 +76,7 @@ fn a_local_cluster_stops_although_its_output_is_not_read() {
         let (out, err) = (full_pipe(), full_pipe());
         ((out.0, err.0), (out.1, err.1))
     };
-    let port = 20_000 + std::process::id() as u16 % 10_000;
+    let port = free_ports();
     let mut dev = Command::new(IOS);
     clean(&mut dev);
     dev.args(["dev", "-n", "1", "--base-port", &port.to_string(), "--data"]).arg(root.path());
