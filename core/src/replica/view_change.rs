@@ -34,9 +34,9 @@
 //! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no writes.
 //! Other members could perhaps commit, but the members that the leader reaches do not count it as missing. So a
 //! follower also counts its leader as missing once a batch that it has accepted stays uncommitted for
-//! [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member, which cannot hear the leader, starts
-//! a pre-vote. Until then, the leader continues to answer reads. If a lease keeps the follower from supporting the
-//! other member, the follower stops renewing that lease.
+//! [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member starts a pre-vote. Until then, the
+//! leader continues to answer reads. If a lease keeps the follower from supporting the other member, the follower stops
+//! renewing that lease.
 //!
 //! A follower may also hear a leader that does not hear it. If such a follower still gets retransmissions of the batch
 //! that stays uncommitted, the leader lacks its acceptance. So that follower starts the pre-vote itself. It answers
