@@ -96,6 +96,8 @@ limits! {
     /// execution. Otherwise a batch of reads of large values could need a thousand times its own size in memory. All
     /// members must have the same value.
     BatchReplyBytes batch_reply_bytes = 16 << 20;
+    /// Bytes of batches that the log holds in memory. Older batches that were executed are read from the disk.
+    LogMemoryBytes log_memory_bytes = 64 << 20;
 }
 
 impl Limits {

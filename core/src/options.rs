@@ -60,11 +60,12 @@ pub struct Options {
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
     /// are ready to be answered. A read waits for confirmation, or for the log to be applied.
     pub reads_max: usize,
-    /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
+    /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
+    /// `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// The threshold in bytes of two more rules for taking a snapshot. Zero turns both rules off.
     /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. This
-    ///   rule keeps the log, in memory and on disk, and the work of a restart proportional to the size of the state. It
+    ///   rule keeps the log on disk and the work of a restart proportional to the size of the state. It
     ///   also means that snapshots never write more bytes than the log does.
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
@@ -73,8 +74,8 @@ pub struct Options {
     /// batches written during the transfer of a snapshot to a peer. Otherwise a newer snapshot replaces the one being
     /// sent, and the transfer starts again.
     pub length: u64,
-    /// Maximum bytes of batches in the log, enforced in the same way as `length`. Memory, disk space and the duration
-    /// of a restart grow with this limit.
+    /// Maximum bytes of batches in the log, enforced in the same way as `length`. By default only the disk limits
+    /// the log, so that no state is too large for its snapshots.
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
@@ -217,8 +218,8 @@ impl Default for Options {
             reads_max: 64 * 1024,
             snapshot_interval: 100_000,
             snapshot_growth: 32 << 20,
-            length: 1_000_000,
-            length_bytes: 1 << 30,
+            length: 4_000_000,
+            length_bytes: 1 << 40,
             snapshot_block: 256 << 10,
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),

@@ -90,6 +90,7 @@ impl Display for Note {
             Note::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
             Note::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
             Note::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
+            Note::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
             Note::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
             Note::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
             Note::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),

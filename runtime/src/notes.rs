@@ -64,6 +64,7 @@ kinds! {
     SnapshotBegun "snapshot_begun",
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",
+    BatchUnreadable "batch_unreadable",
     Restored "restored",
     Receiving "receiving",
     Installed "installed",
@@ -208,6 +209,9 @@ fn log(note: &Note, is_voter: bool) {
         Note::Admin { caller, request } => tracing::info!(%caller, %request, "administration requested"),
         Note::Whole => tracing::info!("all lost records are repaired"),
         Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
+        Note::BatchUnreadable { index } => {
+            tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
+        }
         Note::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; a new one will be taken");
         }

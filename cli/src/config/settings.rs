@@ -162,7 +162,8 @@ settings! {
     reads_max: number() => file.options.reads_max;
     /// The threshold of the slow request log, which shows the time of each phase. Zero turns it off.
     slow_request: duration() => file.options.slow_request;
-    /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
+    /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
+    /// `snapshot_growth` and `length` cause snapshots.
     snapshot_interval: number() => file.options.snapshot_interval;
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least that
     /// snapshot's size. So restart time and log size follow the size of the state, and snapshots never write more bytes
@@ -173,7 +174,8 @@ settings! {
     /// writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written while a
     /// snapshot is sent to a peer. Otherwise a newer snapshot replaces that one, and the transfer starts again.
     length: number() => file.options.length;
-    /// Like `length`, but in bytes. Memory, disk space and restart time grow with it.
+    /// Like `length`, but in bytes. It bounds disk space and restart time. Below four times the size of the state,
+    /// it causes extra snapshots.
     length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
     snapshot_block: size() => file.options.snapshot_block;

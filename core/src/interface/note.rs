@@ -237,6 +237,8 @@ pub enum Note {
     Admin { caller: Caller, request: Box<Admin> },
     /// Work was split, deferred or refused because of this limit.
     LimitReached(Limit),
+    /// An evicted batch cannot be read from the disk. A snapshot will replace it.
+    BatchUnreadable { index: Index },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -13,10 +13,13 @@
 //!   incarnation that wrote it. Nor does it apply to older records that are corrupted after the repair, although these
 //!   look like repaired losses. Such corruption is detected when an index at or below the commit index has no committed
 //!   batch. In that case, no loss counts as repaired.
+//! * The committed prefix is offered to [`Replay::spill`] as it grows. That is safe because no later record replaces a
+//!   committed batch. Of a spilled batch, only the location is kept.
 
 use super::{
-    Recovered, RecoveredEntry,
-    record::{Record, StoredRecord},
+    EvictedBatch, Recovered, RecoveredEntry, Replay, SnapshotSeal,
+    locations::Locations,
+    record::{Header, Record, StoredRecord},
 };
 use crate::{
     batch::Batch,
@@ -32,8 +35,15 @@ use core::ops::Bound;
 /// Position of a record: segment, and ordinal within it.
 pub(super) type Position = (u64, u32);
 
-#[derive(Default)]
-pub(super) struct Fold {
+pub(super) struct Fold<'r> {
+    replay: &'r mut dyn Replay,
+    /// A snapshot replaces everything up to this index.
+    base: Index,
+    /// The spilled batches, from the index after `base` on.
+    evicted: Vec<EvictedBatch>,
+    locations: Locations,
+    /// Bytes of the records that `entries` has taken, less those that were spilled.
+    held_bytes: usize,
     entries: BTreeMap<Index, IndexState>,
     /// The indexes that a commit index record can still commit: recorded since the last loss, and not yet committed.
     uncommitted: BTreeSet<Index>,
@@ -58,7 +68,35 @@ struct IndexState {
     earlier_batches: Vec<Batch>,
 }
 
-impl Fold {
+impl<'r> Fold<'r> {
+    pub(super) fn new(base: Index, replay: &'r mut dyn Replay) -> Self {
+        Self {
+            replay,
+            base,
+            evicted: Vec::new(),
+            locations: Locations::default(),
+            held_bytes: 0,
+            entries: BTreeMap::new(),
+            uncommitted: BTreeSet::new(),
+            commit_index: Index::ZERO,
+            losses: Vec::new(),
+            repaired_losses: Vec::new(),
+            incarnation_start: None,
+            divergence: None,
+        }
+    }
+
+    /// Notes where the next record is stored.
+    pub(super) fn locate(&mut self, header: &Header) {
+        if header.index > self.last_evicted() {
+            self.locations.record(header);
+        }
+    }
+
+    fn last_evicted(&self) -> Index {
+        self.base.plus(self.evicted.len() as u64)
+    }
+
     /// Notes that the records from `position` on were written by a new incarnation; earlier records already existed
     /// when it started.
     pub(super) fn begin_incarnation(&mut self, position: Position) {
@@ -67,7 +105,17 @@ impl Fold {
 
     /// Replays the next record.
     pub(super) fn replay(&mut self, position: Position, item: StoredRecord) {
+        if item.index().is_some_and(|index| index > self.last_evicted()) {
+            self.held_bytes += item.payload().map_or(0, |payload| payload.len());
+        }
         match item {
+            StoredRecord::Record(Record::Accepted { index, .. }) if index <= self.last_evicted() => {}
+            StoredRecord::Record(Record::Committed { index, batch }) if index <= self.last_evicted() => {
+                self.compare_with_evicted(index, Some(batch.digest()));
+            }
+            StoredRecord::Unknown { index, unknown } if index <= self.last_evicted() => {
+                self.compare_with_evicted(index, unknown.committed.then_some(unknown.digest));
+            }
             StoredRecord::Record(Record::Accepted { view, index, batch }) => {
                 self.on_accepted(position, view, index, batch)
             }
@@ -84,6 +132,29 @@ impl Fold {
                     incarnation_start.is_some_and(|incarnation_start| *loss < incarnation_start)
                 }));
             }
+        }
+        while self.spill_next().is_some() {}
+    }
+
+    /// Evicts the batch after the evicted ones, if it is committed and the state has executed it.
+    fn spill_next(&mut self) -> Option<()> {
+        let index = self.last_evicted().next();
+        let (view, batch) = self.entries.get(&index).filter(|entry| entry.committed)?.accepted.clone()?;
+        if !self.locations.has(index, batch.digest()) || !self.replay.spill(index, &batch, self.held_bytes) {
+            return None;
+        }
+        let location = self.locations.take(index, batch.digest()).expect("checked above");
+        self.entries.remove(&index);
+        self.held_bytes -= batch.bytes().len();
+        self.evicted.push(EvictedBatch { view, location });
+        Some(())
+    }
+
+    /// Checks a later record of an evicted index. `committed` is its digest, if the record claims a commit.
+    fn compare_with_evicted(&mut self, index: Index, committed: Option<Digest>) {
+        let evicted = index.0.checked_sub(self.base.next().0).map(|position| self.evicted[position as usize]);
+        if evicted.zip(committed).is_some_and(|(evicted, digest)| evicted.location.digest() != digest) {
+            self.record_divergence(index);
         }
     }
 
@@ -175,26 +246,29 @@ impl Fold {
         covered.filter(|(_, entry)| entry.committed_digest().is_some()).count() as u64 == commit_index.0 - base.0
     }
 
-    /// The recovered state. A snapshot replaces everything up to `base`.
-    pub(super) fn finish(mut self, identity: super::Identity, base: Index) -> Recovered {
-        let revived_losses = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired_losses };
+    /// The recovered state, and the locations of its entries.
+    pub(super) fn finish(self, identity: super::Identity, snapshot: Option<SnapshotSeal>) -> (Recovered, Locations) {
+        let last_evicted = self.last_evicted();
+        let revived_losses = if self.has_all_committed_batches(last_evicted) { &[][..] } else { &self.repaired_losses };
         let last_loss = self.losses.iter().chain(revived_losses).max().copied();
-        let entries = self.entries.split_off(&base.next()).into_iter().map(|(index, entry)| RecoveredEntry {
+        let entries = self.entries.into_iter().map(|(index, entry)| RecoveredEntry {
             index,
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,
             certain: last_loss.is_none_or(|loss| entry.position > loss),
         });
-        Recovered {
+        let recovered = Recovered {
             identity,
-            base,
-            snapshot: None,
+            base: self.base,
+            snapshot,
+            evicted: self.evicted,
             entries: entries.collect(),
-            commit_index: self.commit_index.max(base),
+            commit_index: self.commit_index.max(self.base),
             loss: last_loss.is_some(),
             divergence: self.divergence,
-        }
+        };
+        (recovered, self.locations)
     }
 }
 

@@ -100,8 +100,8 @@
 //! ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
-//! The journal does not read after opening, except for snapshots that peers ask for. It does not retry a failed write:
-//! the failure stops the node. It knows nothing of quorums.
+//! The journal does not read after opening, except for snapshots and evicted batches that peers ask for. It does not
+//! retry a failed write: the failure stops the node. It knows nothing of quorums.
 
 mod block;
 mod error;
@@ -110,6 +110,7 @@ mod fold;
 mod bootstrap;
 mod identity;
 mod image;
+mod locations;
 mod options;
 mod record;
 mod recovery;
@@ -125,6 +126,7 @@ pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
 pub use facts::{DurabilityTracker, Extent, Fact, contents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
+pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{UnsealedDisk, seal};
@@ -143,6 +145,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use fold::Fold;
 use identity::IdentityFile;
+use locations::{BatchReads, Locations};
 use record::{Header, StoredRecord};
 use serde::{Deserialize, Serialize};
 use snapshot::{LossStatus, Snapshots};
@@ -218,7 +221,9 @@ pub struct Recovered {
     /// The snapshot at `base`, if it is undamaged. If it is damaged, the state up to `base` is lost, but those indexes
     /// are known to be committed.
     pub snapshot: Option<SnapshotSeal>,
-    /// At most one entry for each index, in ascending order.
+    /// The batches right above `base` that [`Replay::spill`] has executed.
+    pub evicted: Vec<EvictedBatch>,
+    /// At most one entry for each index above the evicted batches, in ascending order.
     pub entries: Vec<RecoveredEntry>,
     /// The commit index.
     pub commit_index: Index,
@@ -227,6 +232,30 @@ pub struct Recovered {
     /// An index with two different committed batches, if any; `entries` has the first batch. This never happens on a
     /// correct node.
     pub divergence: Option<Index>,
+}
+
+/// Rebuilds the state while a journal opens: first from the snapshot, then from as much of the log as does not fit
+/// into memory. The log on disk may be as large as the state itself.
+pub trait Replay {
+    /// Takes the next block of the snapshot's stream. Returns false if the block is invalid.
+    fn block(&mut self, block: &[u8]) -> bool;
+
+    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `seal`.
+    fn seal(&mut self, _seal: &SnapshotSeal) -> bool {
+        true
+    }
+
+    /// Offers the next committed batch, while the recovered batches take `held_bytes` bytes of memory. Returns whether
+    /// the batch was executed, so that it can be evicted.
+    fn spill(&mut self, _index: Index, _batch: &Batch, _held_bytes: usize) -> bool {
+        false
+    }
+}
+
+impl<F: FnMut(&[u8]) -> bool> Replay for F {
+    fn block(&mut self, block: &[u8]) -> bool {
+        self(block)
+    }
 }
 
 /// The recovered state of one index.
@@ -313,6 +342,8 @@ pub struct Journal {
     staged_bytes: usize,
     round: Option<Round>,
     snapshots: Snapshots,
+    locations: Locations,
+    batch_reads: BatchReads,
     /// Headers of durable records whose slots are not written yet, and when the first such record became durable.
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
@@ -342,21 +373,22 @@ impl Journal {
         options: JournalOptions,
         disk: &mut dyn ReadDisk,
     ) -> Result<(Journal, Recovered), JournalError> {
-        Self::open_with(node, genesis, options, disk, &mut |_| true)
+        Self::open_with(node, genesis, options, disk, &mut |_: &[u8]| true)
     }
 
-    /// Like [`Journal::open`], and passes the snapshot's stream to `restore`, block by block. If `restore` returns
-    /// false, the snapshot is treated as damaged.
+    /// Like [`Journal::open`], and passes the state to `replay`. A snapshot that `replay` rejects counts as damaged.
     pub fn open_with(
         node: NodeId,
         genesis: u64,
         options: JournalOptions,
         disk: &mut dyn ReadDisk,
-        restore: &mut dyn FnMut(&[u8]) -> bool,
+        replay: &mut dyn Replay,
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
         let mut identity = identity::open(node, genesis, &files, disk)?;
-        let mut fold = Fold::default();
+        let stored_seal = identity.stored.snapshot;
+        let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
+        let mut fold = Fold::new(stored_seal.map_or(Index::ZERO, |seal| seal.index), replay);
         let nonce = identity.stored.identity.nonce;
         let (oldest, newest) = (identity.stored.oldest_segment, identity.stored.newest_segment);
         let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
@@ -367,14 +399,13 @@ impl Journal {
             opened.promised = opened.promised.max(tail.promised);
         }
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
-        let stored_seal = identity.stored.snapshot;
-        let mut recovered = fold.finish(opened.clone(), stored_seal.map_or(Index::ZERO, |seal| seal.index));
+        let (recovered, locations) = fold.finish(opened.clone(), snapshot);
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
+        let views = views.chain(recovered.evicted.iter().map(|evicted| evicted.view));
         if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
         }
-        recovered.snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, restore));
         let is_in_use = |file: &FileId| match file {
             FileId::Identity => true,
             FileId::Segment(segment) => *segment >= oldest,
@@ -388,11 +419,9 @@ impl Journal {
             ..Snapshots::default()
         };
         let mut copies = tail.items;
-        if !recovered.loss {
-            // Do not copy repaired losses. The `Whole` record does not cover copies made after it, so if they were
-            // copied, they would count as new losses.
-            copies.retain(|item| *item != StoredRecord::Loss);
-        }
+        // Repaired losses are not copied. The `Whole` record does not cover copies made after it, so they would count
+        // as new losses.
+        copies.retain(|item| recovered.loss || *item != StoredRecord::Loss);
         let journal = Journal {
             options,
             identity,
@@ -410,6 +439,8 @@ impl Journal {
             staged_bytes: 0,
             round: None,
             snapshots,
+            locations,
+            batch_reads: BatchReads::default(),
             unsealed: Vec::new(),
             unsealed_bytes: 0,
             unsealed_since: Time(0),
@@ -520,13 +551,6 @@ impl Journal {
         self.last_urgent = self.appended;
     }
 
-    /// Like [`Journal::append`], but builds the record only if the journal is persistent.
-    pub fn append_with(&mut self, record: impl FnOnce() -> Record) {
-        if !self.is_volatile() {
-            self.append(record());
-        }
-    }
-
     /// A ticket for everything appended so far.
     pub fn ticket(&self) -> Ticket {
         Ticket { records: self.last_urgent, identity: self.identity.newest_change() }
@@ -580,7 +604,7 @@ impl Journal {
     /// [`Journal::flush`]. Returns whether `op` belongs to the journal, or the fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
         let Some(file) = self.file_of_op(op) else { return Ok(false) };
-        if self.snapshots.complete_read(op, &result) {
+        if self.snapshots.complete_read(op, &result) || self.batch_reads.complete(op, &result) {
             return Ok(true);
         }
         if let DiskResult::Failed(error) = result {
@@ -720,6 +744,7 @@ impl Journal {
         }
         let creation = self.creation.as_ref().filter(|creation| creation.op == op);
         let round = self.round.as_ref().filter(|round| round.op == op);
-        creation.map(Creation::file).or_else(|| round.map(Round::file)).or_else(|| self.snapshots.file_of_op(op))
+        let file = creation.map(Creation::file).or_else(|| round.map(Round::file));
+        file.or_else(|| self.snapshots.file_of_op(op)).or_else(|| self.batch_reads.file_of_op(op))
     }
 }

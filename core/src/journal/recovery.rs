@@ -90,7 +90,7 @@ pub(super) fn read_log(
     files: &[(FileId, u64)],
     nonce: DiskNonce,
     (oldest, newest): (u64, u64),
-    fold: &mut Fold,
+    fold: &mut Fold<'_>,
 ) -> Result<Tail, JournalError> {
     let mut tail =
         Tail { cut: 0, previous_records: None, items: Vec::new(), promised: View::ZERO, segments: Vec::new() };
@@ -200,26 +200,33 @@ fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32>
 
 /// Passes a segment's records to the fold. For the newest segment, also keeps those from the cut onward in `tail`.
 /// Returns the number of records in the segment.
-fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: SegmentEnd, fold: &mut Fold, tail: &mut Tail) -> u32 {
+fn read_segment(
+    disk: &mut dyn ReadDisk,
+    this: &OpenSegment,
+    end: SegmentEnd,
+    fold: &mut Fold<'_>,
+    tail: &mut Tail,
+) -> u32 {
     let segment = this.header.segment;
     let mut kept = Vec::new();
     let mut reader = SegmentReader::new(disk, this, end);
-    let mut highest = Index::ZERO;
-    let records = reader.read(|ordinal, item| {
+    let (mut highest, last_seal) = (Index::ZERO, reader.read_table());
+    let records = reader.read(|ordinal, item, intact_header| {
         highest = highest.max(item.index().unwrap_or(Index::ZERO));
         if this.header.begin.is_some_and(|begin| ordinal == begin.copies) {
             fold.begin_incarnation((segment, ordinal));
         }
-        if end == SegmentEnd::Open {
-            kept.push((ordinal, item.clone()));
+        if end == SegmentEnd::Open && ordinal >= last_seal {
+            kept.push(item.clone());
         }
+        intact_header.into_iter().for_each(|header| fold.locate(header));
         fold.replay((segment, ordinal), item);
     });
     if let Some(begin) = this.header.begin {
         fold.begin_incarnation((segment, begin.copies));
     }
-    tail.cut = reader.last_seal;
-    tail.items.extend(kept.into_iter().filter(|(ordinal, _)| *ordinal >= tail.cut).map(|(_, item)| item));
+    tail.cut = last_seal;
+    tail.items.extend(kept);
     tail.promised = tail.promised.max(this.header.promised).max(reader.promised);
     tail.segments.last_mut().expect("the caller has added this segment").1 = highest;
     records
@@ -237,9 +244,6 @@ struct SegmentReader<'a> {
     located_end: u64,
     /// The headers that a search found after a damaged header, by ordinal. `None` until a search is necessary.
     search_results: Option<BTreeMap<u32, Header>>,
-    /// The ordinal at which the newest seal begins, counting only seals with a readable slot. Every earlier record is
-    /// durable and sealed.
-    last_seal: u32,
     promised: View,
     buffer: Vec<u8>,
 }
@@ -259,22 +263,25 @@ impl<'a> SegmentReader<'a> {
             },
             located_end: header.data_offset(),
             search_results: None,
-            last_seal: 0,
             promised: View::ZERO,
             buffer: Vec::new(),
         }
     }
 
-    /// Judges the records in order and passes each, or what remains of it, to `keep`. Returns the number of records in
-    /// the segment, up to the first torn one.
-    fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord)) -> u32 {
+    /// The most records that the segment can have, and how many of them its file has room for.
+    fn counts(&self) -> (u32, u32) {
         let count = match self.end {
             SegmentEnd::Exactly(records) => records.min(self.header.records),
             SegmentEnd::Sealed | SegmentEnd::Open => self.header.records,
         };
         // A truncated file has no records beyond its end. A single loss represents all the missing ones.
-        let limit = count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX));
-        self.read_table(limit);
+        (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
+    }
+
+    /// Judges the records in order, after [`Self::read_table`]. Passes each record, or what remains of it, to `keep`,
+    /// with its header if it is intact. Returns the number of records in the segment, up to the first torn one.
+    fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
+        let (count, limit) = self.counts();
         let mut next = Some(self.header.data_offset());
         for ordinal in 0..limit {
             let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
@@ -289,10 +296,10 @@ impl<'a> SegmentReader<'a> {
             let has_later_write = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
             let known = header.or(slot.header());
             match (verdict(body, SlotState::of(slot), has_later_write), item, known) {
-                (Verdict::Keep, Some(item), _) => keep(ordinal, item),
-                (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.without_payload()),
+                (Verdict::Keep, Some(item), _) => keep(ordinal, item, header.as_ref()),
+                (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.without_payload(), None),
                 (Verdict::Torn, ..) => return ordinal,
-                _ => keep(ordinal, StoredRecord::Loss),
+                _ => keep(ordinal, StoredRecord::Loss, None),
             }
             next = known.map(|known| known.end());
             self.located_end = self.located_end.max(next.unwrap_or(0));
@@ -300,7 +307,10 @@ impl<'a> SegmentReader<'a> {
         count
     }
 
-    fn read_table(&mut self, limit: u32) {
+    /// Reads the id table. Returns the ordinal at which the newest seal with a readable slot begins. Every earlier
+    /// record is durable and sealed.
+    fn read_table(&mut self) -> u32 {
+        let (mut last_seal, (_, limit)) = (0, self.counts());
         for ordinal in 0..limit {
             let slot = self.read_slot(ordinal);
             if slot == Slot::Blank {
@@ -311,10 +321,11 @@ impl<'a> SegmentReader<'a> {
             if let Some(header) = slot.header() {
                 // Slots are written only once their records and all earlier seals are durable.
                 self.durable_records = self.durable_records.max(header.round_last.saturating_add(1));
-                self.last_seal = self.last_seal.max(header.round_first);
+                last_seal = last_seal.max(header.round_first);
                 self.record_evidence(&header);
             }
         }
+        last_seal
     }
 
     fn read_slot(&mut self, ordinal: u32) -> Slot {

@@ -26,7 +26,7 @@
 //! the member has no snapshot until the new one is complete. So a read error alone does not count as damage: it may be
 //! transient.
 
-use super::{Identity, Journal, block::BLOCK_BYTES};
+use super::{Identity, Journal, Replay, block::BLOCK_BYTES};
 use crate::{
     audit::{self, AuditResult},
     ids::{DiskNonce, Index, NodeId, OpId},
@@ -359,6 +359,7 @@ impl Journal {
             self.snapshots.current = Some(draft.seal);
             self.snapshots.sealed = Some(draft.seal);
             self.snapshots.read_errors.clear();
+            self.locations.forget_up_to(draft.seal.index);
             let oldest = self.identity.stored.oldest_segment;
             let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
             let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
@@ -465,24 +466,20 @@ fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
     is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))
 }
 
-/// Reads a whole snapshot and passes each block to `consume`. Returns whether all blocks are valid and `consume` has
-/// returned true for each.
-pub(super) fn read_snapshot(
-    disk: &mut dyn ReadDisk,
-    seal: &SnapshotSeal,
-    consume: &mut dyn FnMut(&[u8]) -> bool,
-) -> bool {
+/// Reads a whole snapshot and passes each block to `replay`. Returns whether all blocks are valid and `replay` has
+/// accepted them.
+pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, seal: &SnapshotSeal, replay: &mut dyn Replay) -> bool {
     let mut sum = 0;
     for number in 0..seal.blocks() {
         let length = FRAME_HEADER_BYTES + seal.bytes_of(number);
         let read: Result<Vec<u8>, DiskError> = disk.read(file_of(seal), offset_of(seal, number), length);
         let Some(block) = read.ok().and_then(|bytes| unframe(seal, number, &Bytes::from(bytes))) else { return false };
         sum = checksum(sum, &block);
-        if !consume(&block) {
+        if !replay.block(&block) {
             return false;
         }
     }
-    sum == seal.checksum
+    sum == seal.checksum && replay.seal(seal)
 }
 
 #[cfg(test)]

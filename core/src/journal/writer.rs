@@ -376,6 +376,7 @@ impl Journal {
         let round = self.round.take().expect("a round is under way");
         self.sealed = round.sealed_records;
         self.synced += round.records;
+        round.headers.iter().for_each(|header| self.locations.record(header));
         if self.unsealed.is_empty() {
             (self.unsealed_since, self.unsealed_bytes) = (now, 0);
             self.unsealed = round.headers;

@@ -15,6 +15,7 @@
 
 mod announcements;
 mod ready_reads;
+mod replay;
 mod requests;
 mod snapshots;
 mod watches;
@@ -52,6 +53,7 @@ use announcements::Announcements;
 use core::fmt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
+use replay::{StateReplay, execute_batch};
 use requests::reply;
 use snapshots::BlockRequest;
 use watches::Watches;
@@ -155,7 +157,7 @@ pub struct Node<S> {
     /// Clients that wait for a block of the durable snapshot.
     block_requests: Vec<BlockRequest>,
     /// Trace events from opening the node. They are reported with the first output.
-    opening_notes: Vec<Note>,
+    opening_notes: Vec<Output>,
     connections: BTreeSet<ConnectionId>,
     announcements: Announcements,
     ready_reads: ReadyReads,
@@ -192,26 +194,26 @@ impl<S: Service> Node<S> {
         now: Time,
         disk: &mut dyn ReadDisk,
     ) -> Result<Self, OpenError> {
-        Self::open_with(config, service, seed, now, disk, |_| {})
+        Self::open_with(config, service, seed, now, disk, None)
     }
 
-    /// Like [`Node::open`], and passes the recovered state to `observe`, even if opening then fails.
+    /// Like [`Node::open`], for a checker. An `observer` gets the recovered state, even if opening then fails. With an
+    /// observer, the first step also reports the batches that were executed during the opening.
     pub fn open_with(
         config: NodeConfig,
         mut service: S,
         seed: u64,
         now: Time,
         disk: &mut dyn ReadDisk,
-        observe: impl FnOnce(&Recovered),
+        observer: Option<&mut dyn FnMut(&Recovered)>,
     ) -> Result<Self, OpenError> {
         config.options.check().map_err(OpenError::Option)?;
         let genesis = config.configuration.genesis_hash();
         service.configure(&config.configuration);
         let blank = Machine::new(service, config.configuration.session_ttl()).with_limits(config.options.limits);
-        let mut restorer = Restorer::begin(&blank, &config.configuration);
-        let mut restore = |block: &[u8]| restorer.feed(block).is_ok();
-        let (mut journal, mut recovered) =
-            Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut restore)
+        let mut replay = StateReplay::new(blank, &config.configuration, observer.is_some());
+        let (journal, recovered) =
+            Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
                 .map_err(OpenError::Journal)?;
         if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
             return Err(OpenError::NotAMember(config.node));
@@ -219,26 +221,21 @@ impl<S: Service> Node<S> {
         if journal.level() > config.options.level {
             return Err(OpenError::Level(journal.level()));
         }
-        observe(&recovered);
+        observer.into_iter().for_each(|observe| observe(&recovered));
         if let Some(index) = recovered.divergence {
             return Err(OpenError::Diverged(index));
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
-        check_gaps(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
+        let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
+        check_gaps(last_evicted, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
         // A candidate only adds one to the highest round seen, so the rounds of valid views stay far below twice
         // `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let restored = recovered.snapshot.and_then(|seal| restorer.finish(seal.index, seal.state_hash).ok());
-        if let Some(seal) = recovered.snapshot.take_if(|_| restored.is_none()) {
-            journal.mark_snapshot_damaged(&seal);
-        }
-        let empty_state = || (blank, ConfigurationHistory::new(config.configuration.clone()));
-        let (machine, history) = restored.unwrap_or_else(empty_state);
-        let revision = machine.revision();
-        let opening_notes = opened_notes(&recovered);
+        let StateReplay { machine, history, snapshot_revision: revision, trace, .. } = replay;
+        let opening_notes = [opened_notes(&recovered), trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =
@@ -280,7 +277,7 @@ impl<S: Service> Node<S> {
             return out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
         }
         if !self.opening_notes.is_empty() {
-            out.extend(self.opening_notes.drain(..).map(Output::Note));
+            out.append(&mut self.opening_notes);
         }
         if self.is_execution_deferred {
             self.is_execution_deferred = false;
@@ -373,9 +370,10 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// Consumes a member that will never vote again. Returns the state in its snapshot, or `None` if that state is
-    /// lost. Also returns the member's phase 1 response for all entries above the snapshot.
-    pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
+    /// Consumes a member that will never vote again. Returns the state that it has opened with, or `None` if that
+    /// state is lost. Also returns the member's phase 1 response for all entries above that state.
+    pub fn into_surviving_state(mut self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
+        self.replica.discard_up_to(self.applied);
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
     }
@@ -586,12 +584,15 @@ impl<S: Service> Node<S> {
         self.with_turn(out, Replica::release);
         if self.phase == Phase::Running {
             self.advance_snapshots(out);
+            self.with_turn(out, Replica::send_evicted);
         }
         let defers = self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
         self.is_execution_deferred = defers && is_urgent;
         if !defers {
             self.execute_all(out);
         }
+        let applied = self.applied;
+        self.with_turn(out, |replica, turn| replica.evict(turn, applied));
         self.collect_reads(out);
         self.announce_members(out);
         match self.replica.take_fault() {
@@ -663,12 +664,10 @@ impl<S: Service> Node<S> {
         while self.applied < self.replica.log().commit_index() {
             let index = self.applied.next();
             let batch = self.replica.log().committed(index).expect("everything up to the commit index is here");
-            self.machine.apply(index, batch, out, &mut self.answers);
-            self.machine.follow(&mut self.history, batch);
+            let state_hash =
+                execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             self.applied = index;
             self.watches.observe_changes(self.machine.service());
-            let (digest, log_time, state_hash) = (batch.digest(), self.machine.log_time(), self.machine.state_hash());
-            Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });
             self.replica.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
@@ -728,7 +727,7 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
     Some(EpochConfiguration { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
 }
 
-fn opened_notes(recovered: &Recovered) -> Vec<Note> {
+fn opened_notes(recovered: &Recovered) -> Vec<Output> {
     let opened = Note::Opened {
         incarnation: recovered.identity.incarnation,
         promised: recovered.identity.promised,
@@ -740,5 +739,5 @@ fn opened_notes(recovered: &Recovered) -> Vec<Note> {
         Some(SnapshotSeal { index, state_hash, .. }) => Some(Note::Restored { index, state_hash }),
         None => (base > Index::ZERO).then_some(Note::SnapshotLost { index: base }),
     };
-    [opened].into_iter().chain(snapshot).collect()
+    [opened].into_iter().chain(snapshot).map(Output::Note).collect()
 }

@@ -17,7 +17,7 @@
 //! chose the batch: every replica that accepted in this leader's view at that index accepted that batch. With index
 //! exclusivity, the leader stops in more cases: see [`super::proposing`].
 
-use super::{Replica, Role, log::Log, turn::Turn};
+use super::{Replica, Role, eviction::BatchRequest, log::Log, turn::Turn};
 use crate::{
     batch::Batch,
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
@@ -383,6 +383,9 @@ impl Replica {
             // The first index asked for is compacted away here, so only a snapshot helps.
             return self.offer_snapshot(turn, from);
         }
+        if first <= self.log.last_evicted() {
+            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce));
+        }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
         let (end, limits) = (last.0.min(self.log.last().0), &self.options.limits);
@@ -397,11 +400,21 @@ impl Replica {
                 entries.push((Index(at), batch.clone()));
             }
         }
+        self.send_entries(turn, from, nonce, entries);
+    }
+
+    pub(super) fn send_entries(
+        &self,
+        turn: &mut Turn,
+        to: NodeId,
+        nonce: (Incarnation, u64),
+        entries: Vec<(Index, Batch)>,
+    ) {
         let leading = match &self.role {
             Role::Leader(leader) if leader.is_window_open => Some(Box::new((leader.view, self.log.commit_index()))),
             _ => None,
         };
-        turn.send(NodeSet::only(from), PeerMessage::Entries { nonce, leading, entries });
+        turn.send(NodeSet::only(to), PeerMessage::Entries { nonce, leading, entries });
     }
 
     pub(super) fn entries_received(

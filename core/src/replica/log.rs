@@ -3,6 +3,9 @@
 //! Everything up to the *base* is in a snapshot and compacted away. [`Log::at`] returns a blank entry there, so a
 //! caller must compare an index with the base before it concludes that nothing was accepted there.
 //!
+//! The oldest entries above the base may be [evicted](super::eviction). [`Log::at`] shows such an entry as committed,
+//! without a batch.
+//!
 //! Invariants:
 //! - base <= commit index (`commit_index`);
 //! - the commit index is the end of the contiguous prefix whose batches are here and known to be committed, and it
@@ -18,10 +21,11 @@ use crate::{
     configuration::WINDOW_MAX,
     history::ConfigurationHistory,
     ids::{Digest, Index, View},
+    journal::{EvictedBatch, Location},
     limits::Limits,
     message::{PromiseEntry, Unknown},
 };
-use alloc::{boxed::Box, collections::VecDeque};
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::mem;
 
 /// The largest gap that a replica leaves in its log. Options can only lower this limit.
@@ -98,37 +102,44 @@ pub struct Log {
     /// The digests of the most recently compacted batches, at most a window of them. A candidate that has not committed
     /// those indexes compares the digests with what it accepted there. See [`choice`](super::choice).
     compacted_digests: VecDeque<Digest>,
+    /// The entries from `first` on whose batches are on the disk only. None is above the commit index.
+    evicted: VecDeque<EvictedBatch>,
+    /// The entries after the evicted ones.
     entries: VecDeque<LogEntry>,
     commit_index: Index,
     /// The configurations that follow from the log up to the commit index. They are unknown while the snapshot that
     /// covers the base is lost.
     history: ConfigurationHistory,
     unknown_count: u64,
-    /// Bytes of all batches held now.
-    bytes: u64,
+    /// Bytes of the batches in `entries`.
+    memory_bytes: u64,
+    evicted_bytes: u64,
     /// Bytes of all batches ever added.
     bytes_added: u64,
 }
 
 static BLANK: LogEntry = LogEntry { accepted: None, committed: false, unknown: None, certain: false };
+static EVICTED: LogEntry = LogEntry { accepted: None, committed: true, unknown: None, certain: true };
 
 /// Two different batches are committed at this index: a fatal fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Diverged(pub Index);
 
 impl Log {
-    /// An empty log after `base`. `history` has the configurations up to `base`.
-    pub fn above(base: Index, history: ConfigurationHistory) -> Self {
-        let (first, entries, compacted_digests) = (base.next(), VecDeque::new(), VecDeque::new());
+    /// A log that has only `evicted` batches after `base`. `history` has the configurations up to the last of them.
+    pub fn above(base: Index, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
+        let evicted_bytes = evicted.iter().map(|evicted| evicted.location.bytes()).sum();
         Self {
-            first,
-            compacted_digests,
-            entries,
-            commit_index: base,
+            first: base.next(),
+            compacted_digests: VecDeque::new(),
+            commit_index: base.plus(evicted.len() as u64),
+            evicted: evicted.into(),
+            entries: VecDeque::new(),
             history,
             unknown_count: 0,
-            bytes: 0,
-            bytes_added: 0,
+            memory_bytes: 0,
+            evicted_bytes,
+            bytes_added: evicted_bytes,
         }
     }
 
@@ -139,12 +150,37 @@ impl Log {
 
     /// Number of indexes above the base.
     pub fn len(&self) -> u64 {
-        self.entries.len() as u64
+        (self.evicted.len() + self.entries.len()) as u64
     }
 
-    /// Bytes of all batches held.
+    /// Bytes of all batches above the base.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.memory_bytes + self.evicted_bytes
+    }
+
+    /// Bytes of the batches that are not evicted.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    /// The last index whose batch is not in memory. It is the base if nothing is evicted.
+    pub fn last_evicted(&self) -> Index {
+        self.base().plus(self.evicted.len() as u64)
+    }
+
+    /// The entry at `index`, if it is evicted.
+    pub fn evicted(&self, index: Index) -> Option<&EvictedBatch> {
+        self.evicted.get(usize::try_from(index.0.checked_sub(self.first.0)?).ok()?)
+    }
+
+    /// Drops the first batch in memory, which must be committed and stored at `location`.
+    pub fn evict(&mut self, location: Location) {
+        assert!(self.last_evicted() < self.commit_index, "only committed batches are evicted");
+        let (view, batch) = self.entries.pop_front().and_then(|entry| entry.accepted).expect("it is committed");
+        assert!(batch.digest() == location.digest(), "the location is that of the committed batch");
+        self.memory_bytes -= location.bytes();
+        self.evicted_bytes += location.bytes();
+        self.evicted.push_back(EvictedBatch { view, location });
     }
 
     /// Bytes of all batches ever added. The difference of two readings is the growth between them.
@@ -153,7 +189,7 @@ impl Log {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     /// Removes entries up to `index`, but no more than `at_most`. They must be committed and in a durable snapshot.
@@ -161,27 +197,37 @@ impl Log {
         assert!(index <= self.commit_index, "only committed entries are compacted");
         let to = index.min(self.base().plus(at_most));
         while self.first <= to {
-            let removed = self.entries.pop_front().expect("entries reach up to the commit index");
-            assert!(removed.unknown.is_none(), "no payload below the commit index is unknown");
-            self.bytes -= removed.bytes();
+            let digest = self.remove_first();
             self.first = self.first.next();
             if self.compacted_digests.len() as u64 == WINDOW_MAX {
                 self.compacted_digests.pop_front();
             }
-            let (_, batch) = removed.accepted.expect("a committed entry has its batch");
-            self.compacted_digests.push_back(batch.digest());
+            self.compacted_digests.push_back(digest);
         }
+    }
+
+    /// Removes the first entry, which must be committed. Returns its digest.
+    fn remove_first(&mut self) -> Digest {
+        if let Some(EvictedBatch { location, .. }) = self.evicted.pop_front() {
+            self.evicted_bytes -= location.bytes();
+            return location.digest();
+        }
+        let removed = self.entries.pop_front().expect("entries reach up to the commit index");
+        assert!(removed.unknown.is_none(), "no payload below the commit index is unknown");
+        self.memory_bytes -= removed.bytes();
+        removed.accepted.expect("a committed entry has its batch").1.digest()
     }
 
     /// Replaces everything up to `base` by an installed snapshot with this history, and keeps the entries above it.
     /// `base` must be above the commit index.
     pub fn install(&mut self, base: Index, history: ConfigurationHistory) {
         assert!(base > self.commit_index, "an older snapshot never replaces a newer state");
-        let known = usize::try_from(base.0 - self.base().0).unwrap_or(usize::MAX).min(self.entries.len());
+        let known = usize::try_from(base.0 - self.last_evicted().0).unwrap_or(usize::MAX).min(self.entries.len());
         for removed in self.entries.drain(..known) {
             self.unknown_count -= u64::from(removed.unknown.is_some());
-            self.bytes -= removed.bytes();
+            self.memory_bytes -= removed.bytes();
         }
+        (self.evicted, self.evicted_bytes) = (VecDeque::new(), 0);
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
         self.compacted_digests.clear();
         self.advance_commit_index();
@@ -203,7 +249,7 @@ impl Log {
 
     /// The last index that holds anything.
     pub fn last(&self) -> Index {
-        self.base().plus(self.entries.len() as u64)
+        self.base().plus(self.len())
     }
 
     /// The commit index: everything up to here is committed, and its batches are in the log or in a snapshot.
@@ -221,12 +267,16 @@ impl Log {
         // Unreadable records are rare, so the scan is usually skipped.
         let position =
             if self.unknown_count > 0 { self.entries.iter().rposition(|entry| entry.unknown.is_some()) } else { None };
-        position.map(|position| self.first.plus(position as u64))
+        position.map(|position| self.last_evicted().next().plus(position as u64))
     }
 
     /// The entry at `index`. It is blank if the index holds nothing or is compacted away.
     pub fn at(&self, index: Index) -> &LogEntry {
-        self.position(index).and_then(|at| self.entries.get(at)).unwrap_or(&BLANK)
+        match self.position(index) {
+            Some(position) => self.entries.get(position).unwrap_or(&BLANK),
+            None if index >= self.first => &EVICTED,
+            None => &BLANK,
+        }
     }
 
     /// Whether `index` is close enough to the last entry to be stored.
@@ -240,12 +290,12 @@ impl Log {
         batch
     }
 
-    /// The batch at `index`, if it has this digest.
+    /// The batch at `index`, if it has this digest and is in memory.
     pub fn find(&self, index: Index, digest: Digest) -> Option<&Batch> {
         self.at(index).accepted.as_ref().map(|(_, batch)| batch).filter(|batch| batch.digest() == digest)
     }
 
-    /// The committed batch at `index`, if it is here.
+    /// The committed batch at `index`, if it is in memory.
     pub fn committed(&self, index: Index) -> Option<&Batch> {
         let entry = self.at(index);
         entry.accepted.as_ref().filter(|_| entry.committed).map(|(_, batch)| batch)
@@ -261,6 +311,9 @@ impl Log {
 
     /// Records an acceptance. The caller has checked that `view` is not below the promise.
     pub fn accept(&mut self, view: View, index: Index, batch: Batch) -> Result<Acceptance, Diverged> {
+        if index <= self.last_evicted() {
+            return self.accept_evicted(view, index, &batch);
+        }
         let entry = self.slot(index);
         let before = entry.bytes();
         let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
@@ -292,10 +345,22 @@ impl Log {
         Ok(Acceptance { needs_record: true, repaired, committed })
     }
 
+    #[cold]
+    fn accept_evicted(&mut self, view: View, index: Index, batch: &Batch) -> Result<Acceptance, Diverged> {
+        let evicted = &mut self.evicted[(index.0 - self.first.0) as usize];
+        if evicted.location.digest() != batch.digest() {
+            return Err(Diverged(index));
+        }
+        let needs_record = evicted.view != view;
+        evicted.view = view.max(evicted.view);
+        Ok(Acceptance { needs_record, repaired: false, committed: false })
+    }
+
     /// Marks the batch accepted at `index` as committed. Returns `None` if it was already committed. Otherwise returns
     /// the batch, and whether the entry was `certain`.
     pub fn commit(&mut self, index: Index) -> Option<(&Batch, bool)> {
-        let at = self.position(index).expect("the log begins above its base");
+        assert!(index >= self.first, "the log begins above its base");
+        let at = self.position(index)?;
         let entry = self.entries.get_mut(at).expect("only a stored batch can be marked committed");
         assert!(entry.unknown.is_none(), "a batch with a newer, lost record must not be committed");
         assert!(entry.accepted.is_some(), "only a stored batch can be marked committed");
@@ -312,8 +377,9 @@ impl Log {
     /// Stores a batch that is known to be committed, whatever was accepted before. Returns whether the commit is new,
     /// and whether the batch is new.
     pub fn learn(&mut self, index: Index, batch: &Batch) -> Result<(bool, bool), Diverged> {
-        if index < self.first {
-            return Ok((false, false));
+        if index <= self.last_evicted() {
+            let differs = self.evicted(index).is_some_and(|evicted| evicted.location.digest() != batch.digest());
+            return if differs { Err(Diverged(index)) } else { Ok((false, false)) };
         }
         let entry = self.slot(index);
         let held = entry.accepted.as_ref().is_some_and(|(_, held)| held.digest() == batch.digest());
@@ -340,7 +406,7 @@ impl Log {
     }
 
     /// The entry at `index` as a promise reports it; `None` if the index holds nothing. For a batch that is compacted
-    /// away, the entry has only the digest.
+    /// away or evicted, the entry has only the digest.
     pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
         if let Some(position) = index.0.checked_sub(self.first_reported().0)
             && let Some(digest) = self.compacted_digests.get(position as usize)
@@ -356,17 +422,11 @@ impl Log {
             });
         }
         let LogEntry { accepted, committed, unknown, certain } = self.at(index).clone();
-        if accepted.is_none() && unknown.is_none() {
+        let omitted = self.evicted(index).map(|evicted| (evicted.view, evicted.location.digest()));
+        if accepted.is_none() && omitted.is_none() && unknown.is_none() {
             return None;
         }
-        Some(PromiseEntry {
-            index,
-            accepted,
-            omitted: None,
-            committed,
-            unknown: unknown.map(|unknown| *unknown),
-            certain,
-        })
+        Some(PromiseEntry { index, accepted, omitted, committed, unknown: unknown.map(|unknown| *unknown), certain })
     }
 
     /// Marks every entry as `certain`, because the repair of the log is finished.
@@ -379,15 +439,16 @@ impl Log {
     pub fn audit(&self) -> AuditResult {
         let unknown_count = self.entries.iter().filter(|entry| entry.unknown.is_some()).count() as u64;
         let committed = self.entries.iter().take_while(|entry| entry.committed && entry.accepted.is_some()).count();
-        audit::compare("bytes of the log", self.bytes(), self.entries.iter().map(LogEntry::bytes).sum())?;
+        audit::compare("bytes of the log", self.memory_bytes, self.entries.iter().map(LogEntry::bytes).sum())?;
+        audit::compare("evicted bytes", self.evicted_bytes, self.evicted.iter().map(|it| it.location.bytes()).sum())?;
         audit::compare("unreadable records", self.unknown_count(), unknown_count)?;
-        audit::compare("commit index", self.commit_index, self.base().plus(committed as u64))?;
+        audit::compare("commit index", self.commit_index, self.last_evicted().plus(committed as u64))?;
         audit::require(self.compacted_digests.len() as u64 <= WINDOW_MAX, "too many compacted digests are kept")
     }
 
     /// The position of `index` in `entries`. It may be past the end of `entries`.
     fn position(&self, index: Index) -> Option<usize> {
-        usize::try_from(index.0.checked_sub(self.first.0)?).ok()
+        usize::try_from(index.0.checked_sub(self.last_evicted().next().0)?).ok()
     }
 
     fn slot(&mut self, index: Index) -> &mut LogEntry {
@@ -400,7 +461,7 @@ impl Log {
 
     /// Updates the byte counts for an entry whose size has changed from `before` to `now`, both in bytes.
     fn count_bytes(&mut self, before: u64, now: u64) {
-        self.bytes = self.bytes - before + now;
+        self.memory_bytes = self.memory_bytes - before + now;
         self.bytes_added += now;
     }
 
@@ -411,14 +472,15 @@ impl Log {
     }
 
     fn advance_commit_index(&mut self) {
-        let mut end = (self.commit_index.0 + 1 - self.first.0) as usize;
+        let last_evicted = self.last_evicted();
+        let mut end = (self.commit_index.0 - last_evicted.0) as usize;
         while let Some((_, batch)) =
             self.entries.get(end).and_then(|entry| entry.accepted.as_ref().filter(|_| entry.committed))
         {
-            self.history.observe(self.first.plus(end as u64), batch);
+            self.history.observe(last_evicted.next().plus(end as u64), batch);
             end += 1;
         }
-        self.commit_index = self.base().plus(end as u64);
+        self.commit_index = last_evicted.plus(end as u64);
     }
 }
 
@@ -450,7 +512,7 @@ mod tests {
         assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
         assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `is_within_gap` and `check_gaps` must have the same limit.
-        let mut log = Log::above(Index::ZERO, history());
+        let mut log = Log::above(Index::ZERO, Vec::new(), history());
         assert!(
             log.is_within_gap(Index(GAP_MAX), GAP_MAX as usize)
                 && !log.is_within_gap(Index(GAP_MAX + 1), GAP_MAX as usize)
@@ -465,7 +527,7 @@ mod tests {
     #[test]
     fn compaction_and_snapshot_install_keep_later_entries() {
         let view = View { round: 1, node: crate::ids::NodeId(0) };
-        let mut log = Log::above(Index::ZERO, history());
+        let mut log = Log::above(Index::ZERO, Vec::new(), history());
         for index in 1..=6 {
             log.accept(view, Index(index), Batch::noop()).unwrap();
         }

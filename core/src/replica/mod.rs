@@ -15,6 +15,7 @@
 //! | `replication` | `Accept`, `AcceptDigest`, `Missing`, `Accepted` | phase 2: store a batch at a phase 2 quorum |
 //! | `delegation` | `Delegate` | let a delegate run phase 2 for the leader; choose which peers to ask |
 //! | `commit` | `Chosen`, `Fetch`, `Entries` | advance the commit index and fetch missing batches |
+//! | `eviction` | `Entries`, `Batches` | keep old batches on the disk only, and read them for peers |
 //! | `congestion` | `Probe`, `ProbeAck` | tell a slow link from a lost message |
 //! | `snapshot` | `SnapshotAsk`, `SnapshotOffer`, `SnapshotAck`, `SnapshotChunk` | send a snapshot to a replica that needs compacted entries |
 //! | `transfer` | `Transfer`, `Released` | leadership transfer |
@@ -56,6 +57,7 @@ mod congestion;
 mod delegation;
 mod divergence;
 mod epochs;
+pub mod eviction;
 mod forwarding;
 mod latency;
 pub mod leader;
@@ -91,7 +93,7 @@ use crate::{
     options::{NodeConfig, Options},
     time::{Span, Time},
 };
-use alloc::{boxed::Box, collections::BTreeMap};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use commit::{CommitTracker, IncompleteLog};
 use congestion::BulkTransfers;
 use delegation::Delegations;
@@ -143,6 +145,7 @@ pub struct Replica {
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     snapshots: Snapshots,
+    evicted_reads: Vec<eviction::PendingRead>,
     checkpoints: Checkpoints,
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
@@ -183,8 +186,8 @@ enum Role {
 }
 
 impl Replica {
-    /// Builds a replica from the journal's recovered state. `history` comes from the recovered snapshot. The replica
-    /// votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is bootstrapped.
+    /// Builds a replica from the journal's recovered state. `history` reaches up to the last evicted batch. The
+    /// replica votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is bootstrapped.
     pub fn new(
         config: &NodeConfig,
         recovered: Recovered,
@@ -193,7 +196,7 @@ impl Replica {
         now: Time,
         rng: &mut ChaCha8Rng,
     ) -> Self {
-        let mut log = Log::above(recovered.base, history);
+        let mut log = Log::above(recovered.base, recovered.evicted, history);
         for entry in recovered.entries {
             let certain = entry.certain || !recovered.loss;
             let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
@@ -228,6 +231,7 @@ impl Replica {
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
             snapshots: Snapshots::default(),
+            evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
             grants: Grants::new(now),
             followed_leader: None,

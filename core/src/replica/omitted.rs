@@ -10,7 +10,7 @@
 //! the present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
 //! does not lead, and the next candidacy decides from other promises. A crash loses the batches and nothing else.
 
-use super::{Replica, Role, commit::next_after, turn::Turn, view_change::Candidate};
+use super::{Replica, Role, commit::next_after, eviction::BatchRequest, turn::Turn, view_change::Candidate};
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
@@ -116,6 +116,11 @@ impl Replica {
             return turn.ignore(Ignored::OldView);
         }
         self.reset_election_timer(turn);
+        if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
+            && self.log.evicted(first).is_some()
+        {
+            return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
+        }
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for &(index, digest) in wanted.iter().take(self.options.limits.promise_entries) {
             if turn.at_limit(Limit::OmittedBytes, bytes >= self.options.limits.omitted_bytes) {

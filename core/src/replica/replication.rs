@@ -416,7 +416,7 @@ impl Replica {
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
     pub(super) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
         let digest = batch.digest();
-        let acceptance = match self.log.accept(view, index, batch) {
+        let acceptance = match self.log.accept(view, index, batch.clone()) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(diverged) if coordinator == self.me && view.node == self.me => {
@@ -428,8 +428,7 @@ impl Replica {
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.needs_record {
-            let log = &self.log;
-            turn.journal.append_with(|| Record::Accepted { view, index, batch: log.accepted_batch(index).clone() });
+            turn.journal.append(Record::Accepted { view, index, batch });
             if acceptance.repaired {
                 turn.note(Note::Repaired { index });
             }

@@ -49,6 +49,8 @@ use bytes::Bytes;
 
 /// After this many retries without an answer, another member is asked.
 const STALLS_MAX: u32 = 2;
+/// A snapshot of more bytes than this is *large*: it takes long to write and to send.
+const LARGE_SNAPSHOT_BYTES: u64 = 32 << 20;
 
 /// The state of snapshot transfers, and of log compaction.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +69,8 @@ pub(super) struct Snapshots {
     peer_served_at: Option<Time>,
     /// When a client last asked for a block.
     client_served_at: Option<Time>,
+    /// When a peer last asked for an evicted batch.
+    pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     requested_index: Index,
     /// The value of `Log::bytes_added` when the latest snapshot began.
@@ -387,10 +391,10 @@ impl Replica {
     fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index) -> bool {
         let interval = self.options.snapshot_interval;
         // True if a multiple of the interval lies above `newest` and at or below `applied`.
-        let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0;
+        let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0 && length <= LARGE_SNAPSHOT_BYTES;
         let (growth, grown) =
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
-        let by_growth = growth > 0 && grown >= growth.max(length);
+        let by_growth = growth > 0 && grown >= growth.max(length) && grown >= self.deferred_growth(now, length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
@@ -398,6 +402,21 @@ impl Replica {
         let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
         let by_need = newest < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
+    }
+
+    /// The growth of the log, in bytes, up to which a large snapshot of `length` bytes is deferred.
+    ///
+    /// A snapshot removes the evicted batches, so a member that is down or catching up would then need the whole state.
+    /// Otherwise each member waits for a different growth, so that the members do not all write at the same time.
+    fn deferred_growth(&self, now: Time, length: u64) -> u64 {
+        let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
+            || self.is_recent(self.snapshots.evicted_served_at, now);
+        let rank = self.members().iter().position(|member| member == self.me).unwrap_or(0) as u64;
+        match length {
+            ..=LARGE_SNAPSHOT_BYTES => 0,
+            _ if is_peer_behind => 2 * length,
+            _ => length + length / 2 * rank / self.members().iter().count().max(1) as u64,
+        }
     }
 
     /// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
@@ -418,12 +437,27 @@ impl Replica {
     }
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
-    /// if there is room, so that a peer slightly behind can fetch batches instead of a whole state.
+    /// if there is room, so that a peer slightly behind can fetch batches instead of a whole state. Evicted batches are
+    /// not kept, because the snapshot has replaced their segments.
     pub fn compact_to(&mut self, index: Index) {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
         let before = core::mem::replace(&mut self.snapshots.durable_index, index);
-        let to = if self.is_log_filled(2) { index } else { before };
+        let to = if self.is_log_filled(2) { index } else { before.max(self.log.last_evicted().min(index)) };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
+    }
+
+    /// Compacts the log up to the durable snapshot, if that covers `index`. Returns whether it does.
+    pub(super) fn compact_if_in_snapshot(&mut self, index: Index) -> bool {
+        let Snapshots { durable_index, compact_to, .. } = &mut self.snapshots;
+        if index <= *durable_index {
+            *compact_to = *durable_index;
+        }
+        index <= *durable_index
+    }
+
+    /// Removes all entries up to `index` at once. The caller holds the state at that index.
+    pub fn discard_up_to(&mut self, index: Index) {
+        self.log.compact(index, u64::MAX >> 1);
     }
 
     /// Whether entries wait to be removed.

@@ -584,7 +584,7 @@ impl Replica {
         while to < end && entries.len() < limits.promise_entries {
             if let Some(mut entry) = self.log.promise_entry(to) {
                 let omitted = entry.accepted.take_if(|(_, batch)| batch.is_large() || bytes >= limits.promise_bytes);
-                entry.omitted = omitted.map(|(view, batch)| (view, batch.digest()));
+                entry.omitted = omitted.map(|(view, batch)| (view, batch.digest())).or(entry.omitted);
                 bytes += entry.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len());
                 entries.push(entry);
             }

@@ -101,6 +101,7 @@ impl Cluster {
                 "queue_max" => options.queue_max = value.parse().map_err(|_| bad())?,
                 "queue_bytes" => options.limits.queue_bytes = value.parse().map_err(|_| bad())?,
                 "withheld_effects" => options.limits.withheld_effects = value.parse().map_err(|_| bad())?,
+                "log_memory_bytes" => options.limits.log_memory_bytes = value.parse().map_err(|_| bad())?,
                 "max_batch" => options.max_batch = value.parse().map_err(|_| bad())?,
                 "batch_interval" => options.batch_interval = span()?,
                 "snapshot_interval" => options.snapshot_interval = value.parse().map_err(|_| bad())?,

@@ -18,7 +18,8 @@ names!(NOTES, Note {
     Accepted { .. }, Chosen { .. }, Committed { .. }, Applied { .. }, Executed { .. }, Repeated { .. }, Expired { .. },
     ReadQueued { .. }, Repaired { .. }, Whole {}, Fetching { .. }, Retransmitted { .. },
     ForwardQueued { .. }, ForwardProposed { .. }, Widened { .. }, Reassigned { .. }, QuorumReadConfirmed { .. },
-    SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, Restored { .. }, Receiving { .. },
+    SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, BatchUnreadable { .. },
+    Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..)

@@ -19,8 +19,8 @@ pub const CLUSTER: Limits = &[
     ("reads_max", &["1", "65536"]),
     ("snapshot_interval", &["0", "1", "100000"]),
     ("snapshot_growth", &["0", "1", "33554432"]),
-    ("length", &["32", "1000000"]),
-    ("length_bytes", &["1024", "1073741824"]),
+    ("length", &["32", "4000000"]),
+    ("length_bytes", &["1024", "1099511627776"]),
     ("snapshot_block", &["64", "524288"]),
     ("segment_records", &["16", "128"]),
 ];

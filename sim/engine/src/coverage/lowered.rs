@@ -48,6 +48,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     // The value is added to the widest window, because a candidate must be able to recover all uncommitted entries.
     limit("log_gap_entries", 1..=8, Cost::RoundTrips),
     limit("snapshot_reads", 1..=1, Cost::RoundTrips),
+    limit("log_memory_bytes", 1..=2048, Cost::RoundTrips),
     limit("resend_proposals", 1..=4, Cost::Retransmissions),
     limit("withheld_effects", 1..=4, Cost::Retransmissions),
     limit("disk_backlog_bytes", 1..=1024, Cost::Retransmissions),

@@ -352,6 +352,13 @@ impl Ghost {
             return;
         }
         self.checks.count(Oracle::Recovery);
+        let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
+            index: Index(index),
+            accepted: Some((evicted.view, evicted.location.digest())),
+            committed: true,
+            unknown: None,
+            certain: true,
+        });
         let reported = recovered.entries.iter().map(|entry| ReportedEntry {
             index: entry.index,
             accepted: entry.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())),
@@ -374,7 +381,7 @@ impl Ghost {
             until_event: u64::MAX,
             loss: recovered.loss,
         };
-        let result = self.check_reported_entries(node, scope, reported, "recovers");
+        let result = self.check_reported_entries(node, scope, evicted.chain(reported), "recovers");
         self.record_violation(now, result);
         let result = self.check_commit_index(node, "recovers", recovered.commit_index);
         self.record_violation(now, result);

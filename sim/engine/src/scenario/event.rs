@@ -322,6 +322,7 @@ impl EventKind {
             | Note::Widened { .. }
             | Note::Reassigned { .. }
             | Note::SnapshotLost { .. }
+            | Note::BatchUnreadable { .. }
             | Note::Restored { .. }
             | Note::TransferAborted { .. }
             | Note::StateDiffers { .. }

@@ -254,6 +254,7 @@ record! { Cluster {
     "watch_response_bytes" => options.limits.watch_response_bytes;
     "watch_bytes_per_step" => options.limits.watch_bytes_per_step;
     "sessions" => options.limits.sessions;
+    "log_memory_bytes" => options.limits.log_memory_bytes;
     "cached_reply_bytes" => options.limits.cached_reply_bytes;
     "batch_reply_bytes" => options.limits.batch_reply_bytes;
     "reply_bytes" => store_limits.reply_bytes;

@@ -229,6 +229,7 @@ impl Narrator {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
             Note::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
+            Note::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
             Note::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
             Note::StateDiffers { index, .. } => {
                 format!("{node} finds that its state at index {index} differs from that of its peers.")

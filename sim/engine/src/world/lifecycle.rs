@@ -235,8 +235,8 @@ impl World {
         loop {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
             config.options.level = process.level;
-            let keep_recovered = |found: &Recovered| recovered = Some(found.clone());
-            match Node::open_with(config, service.clone(), seed, now, &mut process.disk, keep_recovered) {
+            let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
+            match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,
                 opened => return (opened, recovered),
             }

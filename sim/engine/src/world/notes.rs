@@ -61,6 +61,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::Suggested { .. }
         | Note::Slow { .. }
         | Note::LimitReached(_)
+        | Note::BatchUnreadable { .. }
         | Note::Admin { .. }
         | Note::StateDiffers { .. } => {
             return None;

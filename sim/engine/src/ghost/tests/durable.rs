@@ -222,7 +222,16 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
 }
 
 fn recovered_state(identity: Identity, base: Index, entries: Vec<RecoveredEntry>) -> Recovered {
-    Recovered { identity, base, snapshot: None, entries, commit_index: base, loss: false, divergence: None }
+    Recovered {
+        identity,
+        base,
+        snapshot: None,
+        evicted: Vec::new(),
+        entries,
+        commit_index: base,
+        loss: false,
+        divergence: None,
+    }
 }
 
 #[test]

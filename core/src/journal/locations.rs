@@ -1,0 +1,148 @@
+//! The locations of batches in the segments, and reads of batches that the log has [evicted](crate::replica::eviction).
+//!
+//! A read is checked against the digest in the location. So it returns the right batch or none, even if the segment is
+//! damaged, or its file was reused meanwhile.
+
+use super::{
+    Journal,
+    record::{HEADER_BYTES, Header, Kind},
+};
+use crate::{
+    batch::Batch,
+    ids::{Digest, Index, OpId, View},
+    interface::{DiskAction, DiskResult, FileId, Output},
+};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
+
+/// The place of a batch in a segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Location {
+    segment: u64,
+    /// The offset of the batch's first byte in the file.
+    offset: u64,
+    length: u32,
+    digest: Digest,
+}
+
+impl Location {
+    pub fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// The length of the batch in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.length.into()
+    }
+
+    fn end(&self) -> u64 {
+        self.offset + self.bytes()
+    }
+}
+
+/// A committed and executed batch that is on the disk only.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EvictedBatch {
+    /// The view of the newest acceptance.
+    pub view: View,
+    pub location: Location,
+}
+
+/// The newest durable record of each index whose batch is still in memory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Locations(BTreeMap<Index, Location>);
+
+impl Locations {
+    pub(super) fn record(&mut self, header: &Header) {
+        if let Kind::Accepted | Kind::Committed = header.kind {
+            let Header { segment, offset, length, digest, .. } = *header;
+            self.0.insert(header.index, Location { segment, offset: offset + HEADER_BYTES as u64, length, digest });
+        }
+    }
+
+    /// Whether the newest record of `index` has this digest.
+    pub(super) fn has(&self, index: Index, digest: Digest) -> bool {
+        self.0.get(&index).is_some_and(|location| location.digest == digest)
+    }
+
+    /// Takes the location of `index`, if the record there has this digest.
+    pub(super) fn take(&mut self, index: Index, digest: Digest) -> Option<Location> {
+        if self.has(index, digest) { self.0.remove(&index) } else { None }
+    }
+
+    pub(super) fn forget_up_to(&mut self, index: Index) {
+        while self.0.first_key_value().is_some_and(|(first, _)| *first <= index) {
+            self.0.pop_first();
+        }
+    }
+}
+
+/// Reads of evicted batches.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct BatchReads {
+    /// Each read in progress, with the locations that it covers, in the order of the file.
+    running: Vec<(OpId, Vec<Location>)>,
+    finished: VecDeque<(OpId, Vec<Batch>)>,
+}
+
+impl BatchReads {
+    pub(super) fn file_of_op(&self, op: OpId) -> Option<FileId> {
+        let (_, locations) = self.running.iter().find(|(running, _)| *running == op)?;
+        Some(FileId::Segment(locations[0].segment))
+    }
+
+    /// Handles a completed read, and returns whether `op` was one. A failed read never stops the node.
+    pub(super) fn complete(&mut self, op: OpId, result: &DiskResult) -> bool {
+        let Some((_, locations)) = self.running.extract_if(.., |(running, _)| *running == op).next() else {
+            return false;
+        };
+        let decode = |location: &Location| {
+            let DiskResult::Read(bytes) = result else { return None };
+            let start = (location.offset - locations[0].offset) as usize;
+            let bytes = bytes.slice_ref(bytes.get(start..start + location.length as usize)?);
+            Batch::decode(bytes).ok().filter(|batch| batch.digest() == location.digest)
+        };
+        self.finished.push_back((op, locations.iter().map_while(decode).collect()));
+        true
+    }
+}
+
+impl Journal {
+    /// Takes the location of the batch with this digest at `index`, if that batch is durable.
+    pub fn take_location(&mut self, index: Index, digest: Digest) -> Option<Location> {
+        self.locations.take(index, digest)
+    }
+
+    /// Starts to read the first of these batches, and those after it that lie within the same `bytes` bytes of its
+    /// segment. Returns `None` if a snapshot has replaced that segment.
+    pub fn read_batches(
+        &mut self,
+        mut batches: impl Iterator<Item = Location>,
+        bytes: usize,
+        out: &mut Vec<Output>,
+    ) -> Option<OpId> {
+        let first = batches.next().filter(|first| first.segment >= self.identity.stored.oldest_segment)?;
+        let (mut locations, mut end) = (Vec::from([first]), first.end());
+        for next in batches {
+            if next.segment != first.segment || !(end..first.offset + bytes as u64).contains(&next.offset) {
+                break;
+            }
+            end = next.end();
+            locations.push(next);
+        }
+        let (op, file) = (self.next_op(), FileId::Segment(first.segment));
+        out.push(Output::Disk {
+            op,
+            action: DiskAction::Read { file, offset: first.offset, length: end - first.offset },
+        });
+        self.batch_reads.running.push((op, locations));
+        Some(op)
+    }
+
+    /// Takes the next finished read, with its batches up to the first one that is unreadable.
+    pub fn take_read_batches(&mut self) -> Option<(OpId, Vec<Batch>)> {
+        self.batch_reads.finished.pop_front()
+    }
+}

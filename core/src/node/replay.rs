@@ -1,0 +1,75 @@
+//! Rebuilds the replicated state while a node opens.
+
+use crate::{
+    batch::Batch,
+    configuration::Configuration,
+    history::ConfigurationHistory,
+    ids::{Index, Revision},
+    interface::{Note, Output},
+    journal::{Replay, SnapshotSeal},
+    service::{CommandResult, Machine, Service, snapshot::Restorer},
+};
+use alloc::vec::Vec;
+
+/// The state of a node that is opening.
+pub(super) struct StateReplay<S> {
+    restorer: Option<Restorer<S>>,
+    pub machine: Machine<S>,
+    pub history: ConfigurationHistory,
+    /// The revision of the snapshot.
+    pub snapshot_revision: Revision,
+    /// The trace events of the executed batches; `None` if they are discarded. They take memory for each request.
+    pub trace: Option<Vec<Output>>,
+}
+
+impl<S: Service> StateReplay<S> {
+    pub fn new(blank: Machine<S>, genesis: &Configuration, keeps_trace: bool) -> Self {
+        Self {
+            restorer: Some(Restorer::begin(&blank, genesis)),
+            snapshot_revision: blank.revision(),
+            machine: blank,
+            history: ConfigurationHistory::new(genesis.clone()),
+            trace: keeps_trace.then(Vec::new),
+        }
+    }
+}
+
+impl<S: Service> Replay for StateReplay<S> {
+    fn block(&mut self, block: &[u8]) -> bool {
+        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok())
+    }
+
+    fn seal(&mut self, seal: &SnapshotSeal) -> bool {
+        let restored = self.restorer.take().and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
+        let Some((machine, history)) = restored else { return false };
+        (self.snapshot_revision, self.machine, self.history) = (machine.revision(), machine, history);
+        true
+    }
+
+    fn spill(&mut self, index: Index, batch: &Batch, held_bytes: usize) -> bool {
+        // After a damaged snapshot, the state does not reach up to the log.
+        if held_bytes <= self.machine.limits().log_memory_bytes || index != self.machine.applied().next() {
+            return false;
+        }
+        let mut discarded = Vec::new();
+        let out = self.trace.as_mut().unwrap_or(&mut discarded);
+        execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut Vec::new());
+        true
+    }
+}
+
+/// Executes the committed batch at `index`. Returns the hash of the resulting state.
+#[inline]
+pub(super) fn execute_batch<S: Service>(
+    (machine, history): (&mut Machine<S>, &mut ConfigurationHistory),
+    index: Index,
+    batch: &Batch,
+    out: &mut Vec<Output>,
+    answers: &mut Vec<CommandResult>,
+) -> u64 {
+    machine.apply(index, batch, out, answers);
+    machine.follow(history, batch);
+    let (digest, log_time, state_hash) = (batch.digest(), machine.log_time(), machine.state_hash());
+    Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });
+    state_hash
+}

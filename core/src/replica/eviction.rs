@@ -1,0 +1,96 @@
+//! Keeps only the recent end of the log in memory, and reads older batches from the disk when a peer asks for them.
+//!
+//! The log grows to the size of the state between two snapshots. Beyond
+//! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), its oldest batches are *evicted*: the log keeps their
+//! digests and their locations in the journal.
+//!
+//! # Why it is safe
+//! Only a batch that is committed, executed and durable is evicted, so it is needed only by peers. Every decision about
+//! an index depends on views and digests alone, and those stay. Eviction writes nothing, so a crash changes nothing. A
+//! batch that is read back must match its digest, and is committed, so it is valid in any view and at any later time.
+//!
+//! # Why it is live
+//! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
+//! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
+
+use super::{Replica, turn::Turn};
+use crate::{
+    ids::{Incarnation, Index, NodeId, NodeSet, OpId},
+    interface::{Ignored, Note},
+    limits::Limit,
+    message::PeerMessage,
+};
+use alloc::vec::Vec;
+
+/// A peer's request that waits for the disk. Each peer has at most one.
+#[derive(Clone, Debug)]
+pub(super) struct PendingRead {
+    op: OpId,
+    peer: NodeId,
+    first: Index,
+    request: BatchRequest,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BatchRequest {
+    /// `Fetch`, with its nonce.
+    Fetch((Incarnation, u64)),
+    /// A candidate's `BatchesAsk`.
+    Omitted,
+}
+
+impl Replica {
+    /// Evicts the oldest batches up to `applied` until the others fit into memory.
+    #[inline]
+    pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
+        while self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
+            && let index = self.log.last_evicted().next()
+            && index <= applied
+            && !self.compact_if_in_snapshot(index)
+            && let Some(location) = turn.journal.take_location(index, self.log.accepted_batch(index).digest())
+        {
+            turn.at_limit(Limit::LogMemoryBytes, true);
+            self.log.evict(location);
+        }
+    }
+
+    /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
+    pub(super) fn read_evicted(
+        &mut self,
+        turn: &mut Turn,
+        peer: NodeId,
+        (first, last): (Index, Index),
+        request: BatchRequest,
+    ) {
+        self.snapshots.evicted_served_at = Some(turn.now);
+        if self.evicted_reads.iter().any(|read| read.peer == peer) {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let limits = &self.options.limits;
+        let evicted = (first.0..=last.0).take(limits.fetch_entries).map_while(|index| self.log.evicted(Index(index)));
+        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), limits.fetch_bytes, turn.out) {
+            Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
+            // The snapshot that replaces these batches is being sealed. The peer asks again.
+            None => turn.ignore(Ignored::NotRunning),
+        }
+    }
+
+    /// Answers the requests whose batches the disk has read.
+    #[inline]
+    pub fn send_evicted(&mut self, turn: &mut Turn) {
+        while let Some((op, batches)) = turn.journal.take_read_batches() {
+            let read = self.evicted_reads.extract_if(.., |read| read.op == op).next();
+            let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
+            let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
+            if batches.is_empty() && first > self.log.base() {
+                turn.note(Note::BatchUnreadable { index: first });
+                self.request_snapshot(first);
+            }
+            match request {
+                BatchRequest::Fetch(nonce) => self.send_entries(turn, peer, nonce, batches),
+                BatchRequest::Omitted if batches.is_empty() => {}
+                BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
+            }
+        }
+    }
+}
