@@ -417,11 +417,12 @@ impl<S: Service> EventLoop<S> {
     }
 }
 
-/// Length in bytes of the service's reply if `output` is an answer to a client, else zero.
+/// Length in bytes of the service's reply or events if `output` is an answer to a client, else zero.
 fn response_length(output: &Output) -> usize {
     match output {
         Output::Reply { response: ClientResponse::Read { payload, .. }, .. }
-        | Output::Reply { response: ClientResponse::Written { payload, .. }, .. } => payload.len(),
+        | Output::Reply { response: ClientResponse::Written { payload, .. }, .. }
+        | Output::Reply { response: ClientResponse::Events { payload, .. }, .. } => payload.len(),
         _ => 0,
     }
 }

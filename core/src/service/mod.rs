@@ -249,12 +249,21 @@ count_methods! {
             self.revision()
         }
 
-        /// Passes each key that has changed after `revision` to `visit`, with the revision of the change, in order.
-        /// `revision` is at least [`Service::oldest`] - 1.
-        fn changes_after(&self, _revision: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
+        /// The oldest revision at which a watch in progress can continue. It is below [`Service::oldest`] while this
+        /// member still has compacted changes in memory.
+        fn oldest_in_memory(&self) -> Revision {
+            self.oldest()
+        }
 
-        /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds
-        /// whole revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position
+        /// Passes each key that has changed at revision `from` or later to `visit`, with the revision of the change, in
+        /// order. `from` is at least [`Service::oldest_in_memory`]. Stops between two revisions once it has worked for
+        /// too long. Returns the revision to resume at: above [`Service::revision`] if no change is left.
+        fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+            from.max(self.revision().next())
+        }
+
+        /// Appends the events of a watch, starting at `from`, whose revision is at least
+        /// [`Service::oldest_in_memory`]. It adds whole revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position
         /// to resume at: above [`Service::revision`] if no event is left.
         ///
         /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no

@@ -7,17 +7,16 @@ pub const REPLY_MAX: usize = 2 << 20;
 /// server uses the defaults. The simulator lowers them, because its data never reaches the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WorkLimits {
-    /// Bytes of entries in one reply. If a watch asks for previous entries, a revision whose events exceed this size is
-    /// sent in fragments.
+    /// Bytes of entries in one reply. A revision whose events exceed this size is sent to a watch in fragments.
     pub reply_bytes: usize,
-    /// Keys that one range visits, unless it only counts or must be sorted. This keeps other requests from waiting
-    /// behind a long read. A reply that hits the limit includes the key at which to continue.
+    /// Keys that one page of a range visits, unless it only counts or must be sorted. This keeps other requests from
+    /// waiting behind a long read. A reply that hits the limit includes the key at which to continue.
     pub range_keys: usize,
-    /// Keys that one request visits, with all its ranges, conditions and deletions.
+    /// Keys that one page of a count visits, and that a read-only request sorts.
     pub request_keys: usize,
-    /// Bytes of watch events that the deletions of one revision may cause. So a watch that does not ask for previous
-    /// entries gets each revision in one message: the events of writes are bounded by the length of their request.
-    pub deletion_bytes: usize,
+    /// With all its ranges, conditions and deletions, a request visits at most `request_keys` keys, plus this many for
+    /// each key of the store. So a request may touch all keys, but not a thousand times.
+    pub key_passes: usize,
     /// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
     /// bounds the latency of a batch.
@@ -31,7 +30,7 @@ impl WorkLimits {
         reply_bytes: REPLY_MAX,
         range_keys: 10_000,
         request_keys: 100_000,
-        deletion_bytes: 16 << 20,
+        key_passes: 4,
         expired_keys: 10_000,
         scanned_changes: 10_000,
     };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use iosdb_core::Revision;
 
 /// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is the revision of
-/// the reply: the rest is read at that revision, whatever has changed since.
+/// the reply: the rest is read at that revision, whatever has changed or was compacted since.
 ///
 /// Returns `None` if the range is complete, if it has reached its own limit, or if the request has other operations.
 pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
@@ -25,7 +25,8 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
         limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|rest| *rest > 0)?,
     };
     let at = if range.at == Revision(0) { revision } else { range.at };
-    encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
+    let (keys, continuation) = (range.keys.starting_at(found.next), range.continuation.or(Some(0)));
+    encode(&[Operation::Range(Range { keys, at, limit, continuation, ..range })]).ok()
 }
 
 /// Whether the reply's size limit cut any of these operations' ranges short, before the range reached its own limit.

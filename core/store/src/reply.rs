@@ -19,10 +19,7 @@
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
-use super::{
-    codec::{Codec, Cursor, List, push_bytes, push_words},
-    limits::WorkLimits,
-};
+use super::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span};
@@ -50,7 +47,7 @@ pub struct Pair<'a> {
 }
 
 /// The encoded size of a pair in bytes, excluding its key and value.
-pub(super) const PAIR_OVERHEAD_BYTES: usize = 40;
+const PAIR_OVERHEAD_BYTES: usize = 40;
 
 impl Pair<'_> {
     fn encoded_len(&self) -> usize {
@@ -189,8 +186,7 @@ pub enum ExecutionError {
     Compacted(Revision),
     /// The requested revision is in the future. Contains the current revision.
     FutureRevision(Revision),
-    /// The request visits too many keys, its result does not fit into a reply, or it deletes more than fits into one
-    /// message of a watch.
+    /// The request visits too many keys, or its result does not fit into a reply.
     TooLarge,
 }
 
@@ -378,25 +374,17 @@ pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The offset in `out` at which the reply starts.
     start: usize,
-    /// Bytes that remain of [`WorkLimits::reply_bytes`].
+    /// Bytes that remain of [`WorkLimits::reply_bytes`](crate::WorkLimits::reply_bytes).
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
-    /// Bytes of watch events that the request's deletions may still cause.
-    deletion_bytes_left: usize,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits) -> Self {
+    pub fn new(out: &'a mut Vec<u8>, bytes_left: usize, visits_left: usize) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self {
-            out,
-            start,
-            bytes_left: limits.reply_bytes,
-            visits_left: limits.request_keys,
-            deletion_bytes_left: limits.deletion_bytes,
-        }
+        Self { out, start, bytes_left, visits_left }
     }
 
     /// Discards the reply so far, and writes the reason for a refusal instead.
@@ -415,12 +403,6 @@ impl<'a> Writer<'a> {
     /// Counts a key that the request visits.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
-        Ok(())
-    }
-
-    /// Charges the event bytes of deletions against the request's limit.
-    pub fn charge_deletion(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
-        self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 

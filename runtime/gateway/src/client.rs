@@ -166,7 +166,7 @@ impl ClientCall {
 
     /// Like [`ClientCall::send`], for a message that is already encoded.
     pub fn send_encoded(&mut self, message: &[u8]) {
-        self.send_bytes([&grpc::prefix(message)[..], message].concat());
+        self.send_bytes([&grpc::prefix(message.len())[..], message].concat());
     }
 
     pub(crate) fn send_bytes(&mut self, bytes: Vec<u8>) {

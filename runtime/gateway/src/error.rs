@@ -36,6 +36,12 @@ impl Error {
         )
     }
 
+    /// The error for a write that has taken effect, but whose results cannot be read. Like a timeout, it does not say
+    /// that nothing was written.
+    pub fn results_lost(cause: &Error) -> Self {
+        Self::with_text(Unavailable, format!("the request was executed, but its results are lost: {}", cause.text))
+    }
+
     /// The error for a message with more than `limit` bytes.
     pub fn message_too_long(length: usize, limit: usize) -> Self {
         Self::with_text(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
@@ -76,6 +82,7 @@ pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"lead
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client");
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");
+pub(crate) const NOT_STREAMED: Error = Error::new(Unimplemented, "RangeStream supports neither sorting nor filters");
 pub(crate) const UNKNOWN_SERVICE: Error = Error::new(NotFound, "unknown service");
 pub(crate) const PATH_NOT_FOUND: Error = Error::new(NotFound, "Not Found");
 pub(crate) const BAD_HOST_HEADER: Error =

@@ -7,7 +7,7 @@ use crate::{
     browsers::{self, AllowedHosts},
     error::{self, Code, Error},
     json::{self, Method},
-    transport::Event,
+    transport::{Event, ReplyPart},
 };
 use bytes::Bytes;
 use http::{
@@ -23,7 +23,7 @@ pub(crate) const BODY_MAX: usize = 3 << 20;
 /// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
 /// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
-/// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
+/// Largest message that is translated to JSON at once. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
 
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
@@ -54,6 +54,8 @@ pub(crate) struct Exchange {
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
+    /// Whether the repeated field of a long message has begun.
+    has_items: bool,
 }
 
 impl Exchange {
@@ -122,19 +124,31 @@ impl Exchange {
         }
     }
 
-    /// Adds one message of the call's reply to the response.
-    pub fn send(&mut self, message: Bytes) {
+    /// Adds the next part of the call's reply to the response.
+    pub fn send(&mut self, part: ReplyPart) {
         let Some((method, reply)) = &mut self.call else { return };
-        if !method.is_server_streaming {
-            *reply = message;
-            return;
-        }
-        // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
-        let (mut line, length) = (b"{\"result\":".to_vec(), message.len());
-        method.encode(message, &mut line);
-        line.extend_from_slice(b"}\n");
+        let length = part.len();
+        let to_json = |message| {
+            let mut text = Vec::new();
+            method.encode(message, &mut text);
+            text
+        };
+        // Each part of a long message becomes an object, and the objects are spliced into one.
+        let text = match part {
+            ReplyPart::Whole(message) if !method.is_server_streaming => return *reply = message,
+            // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
+            ReplyPart::Whole(message) => [b"{\"result\":", &to_json(message)[..], b"}\n"].concat(),
+            ReplyPart::Head(head, _) => to_json(head).strip_suffix(b"}").expect("it is an object").to_vec(),
+            ReplyPart::Items(items) => {
+                let text = to_json(items);
+                let first_item = text.iter().position(|byte| *byte == b'[').expect("the field is an array") + 1;
+                let start = if std::mem::replace(&mut self.has_items, true) { first_item } else { "{".len() };
+                [b",", &text[start..text.len() - "]}".len()]].concat()
+            }
+            ReplyPart::Tail(tail) => [b"],", &to_json(tail)["{".len()..]].concat(),
+        };
         self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
-        self.parts.push_back((line.into(), length));
+        self.parts.push_back((text.into(), length));
     }
 
     /// Ends the response with the result of the call.
@@ -145,7 +159,7 @@ impl Exchange {
             result => result,
         };
         match result {
-            Ok(()) if method.is_server_streaming => {
+            Ok(()) if method.is_server_streaming || self.has_queued_head => {
                 self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
                 self.is_complete = true;
             }
@@ -157,6 +171,7 @@ impl Exchange {
             Err(error) if method.is_server_streaming => {
                 self.respond(response(error.code.http_status(), error_line(&error)))
             }
+            // After a part of a long message, this leaves a body that is no valid JSON, so no client takes it for whole.
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
     }

@@ -7,8 +7,12 @@ use std::io::Read;
 /// The size in bytes of the prefix before each message: a compression flag, and the length.
 pub(crate) const PREFIX_LENGTH: usize = 5;
 
-pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX_LENGTH] {
-    let length = u32::try_from(message.len()).expect("messages are bounded below 4 GiB");
+/// The longest message that gRPC libraries accept.
+pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
+
+/// The prefix of a message with `length` bytes.
+pub(crate) fn prefix(length: usize) -> [u8; PREFIX_LENGTH] {
+    let length = u32::try_from(length).expect("messages are bounded below 4 GiB");
     let [a, b, c, d] = length.to_be_bytes();
     [0, a, b, c, d]
 }

@@ -8,7 +8,7 @@ use crate::{
     error::{self, Error},
     exchange::{Exchange, head_bytes, refusal},
     shared_replies::SharedReplies,
-    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
+    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
 };
 use bytes::Bytes;
 use http::{
@@ -252,9 +252,9 @@ impl Protocol for Http1Connection {
         }
     }
 
-    fn send(&mut self, stream: u32, message: Bytes, _: &mut SharedReplies) {
+    fn send(&mut self, stream: u32, part: ReplyPart, _: &mut SharedReplies) {
         if let Some(mut exchange) = self.exchange(stream) {
-            exchange.send(message);
+            exchange.send(part);
         }
     }
 

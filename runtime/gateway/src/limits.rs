@@ -9,9 +9,13 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls_max: usize,
-    /// Maximum bytes of one reply. The driver limits the total of all replies: see [`crate::Gateway::memory`].
+    /// Maximum bytes of one reply that is built in memory: that of a sorted range, a transaction or a deletion, or one
+    /// revision of a watch. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
-    /// A stream pauses while its client has more than this many bytes of unread replies.
+    /// Maximum number of compares in a transaction, and of operations in each branch: etcd's `--max-txn-ops`.
+    pub transaction_operations_max: usize,
+    /// A stream pauses while its client has more than this many bytes of unread replies. The watches of a stream pause
+    /// once as many bytes of their events wait besides.
     pub unread_bytes_max: usize,
     /// The flow control window of a watch: how many bytes of events the member may send ahead of the client's reads.
     pub watch_credit_bytes: u32,
@@ -39,6 +43,7 @@ impl Default for Limits {
         Self {
             calls_max: 1 << 16,
             reply_bytes_max: 128 << 20,
+            transaction_operations_max: 128,
             unread_bytes_max: 1 << 20,
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
@@ -46,7 +51,7 @@ impl Default for Limits {
             inbox_bytes_max: 8 << 20,
             output_bytes_max: OUTPUT_MAX,
             session_requests_max: 64,
-            sessions_max: 64,
+            sessions_max: 1024,
             refresh_batch_max: 10_000,
             ended_watches_max: 1024,
         }

@@ -73,6 +73,26 @@ pub(crate) enum Event {
     },
 }
 
+/// A message of a reply, or a part of a long one. The parts of a message follow each other: `Head`, `Items`..., `Tail`.
+/// Each part is a valid message of the same type, and together they encode the whole.
+#[derive(Debug)]
+pub(crate) enum ReplyPart {
+    Whole(Bytes),
+    /// The fields before the repeated one, and the length in bytes of the whole message.
+    Head(Bytes, usize),
+    /// At least one item of the message's repeated field.
+    Items(Bytes),
+    /// The fields after the repeated one. At least one of them is set.
+    Tail(Bytes),
+}
+
+impl ReplyPart {
+    pub fn len(&self) -> usize {
+        let (Self::Whole(bytes) | Self::Head(bytes, _) | Self::Items(bytes) | Self::Tail(bytes)) = self;
+        bytes.len()
+    }
+}
+
 /// The reason why a connection has ended.
 pub(crate) type CloseReason = String;
 
@@ -118,8 +138,8 @@ pub(crate) trait Protocol {
         false
     }
 
-    /// Queues a message of a reply.
-    fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies);
+    /// Queues the next part of a reply.
+    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies);
 
     /// Ends a call, after the messages that are queued.
     fn finish(&mut self, stream: u32, result: Result<(), Error>);

@@ -95,9 +95,9 @@ impl ClientLimits {
         (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
     }
 
-    /// Maximum size of one gateway reply, in bytes.
+    /// Maximum size of a reply that the gateway builds in memory, in bytes.
     pub(crate) fn reply_max(&self) -> usize {
-        (self.memory / 4).min(iosdb_gateway::Limits::default().reply_bytes_max)
+        (self.memory / 4).min(1 << 30)
     }
 }
 

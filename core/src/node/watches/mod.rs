@@ -5,19 +5,24 @@
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
-//!   among the watches, while the client has credit left and its send buffer is not full.
+//!   among the watches, while the client has credit left and its send buffer is not full. Watches that
+//!   were synced go before those that are *catching up*.
+//!
+//! When many watches are far behind, they are *parked* in a [shared scan](scan) until it finds a change for them.
 //!
 //! # Guarantees
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
 //!   previous one ended. `next` never passes a revision that is only partly sent.
 //! - *No gaps*: a watch is synced only if the last read reached the end of the history. Each later change is looked up
-//!   in the index before the next read. If some of those changes are already compacted, all watches fall behind.
+//!   in the index before the next read. If some of those changes are already freed, all watches fall behind.
 //! - *Accurate progress*: `next` is sent together with, or after, all events before it.
-//! - *No silent stall*: a watch is refused if its events are compacted, or if its member has not followed the log for
-//!   an election timeout. Its client then continues at another member. A *stale* watch tolerates old data, so it
+//! - *No silent stall*: a watch is refused if it starts at a compacted revision, if its next events are freed, or if
+//!   its member has not followed the log for an election timeout.
+//!   Its client then continues at another member. A *stale* watch tolerates old data, so it
 //!   is kept even if its member does not follow the log.
 
 mod index;
+mod scan;
 
 use crate::{
     audit::{self, AuditResult},
@@ -31,12 +36,13 @@ use crate::{
     wire::Framed,
 };
 use alloc::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     string::ToString,
     vec::Vec,
 };
 use bytes::Bytes;
 use index::KeyIndex;
+use scan::SharedScan;
 
 /// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
 const BYTES_MAX: usize = 256 << 20;
@@ -56,16 +62,20 @@ const PROGRESS_INTERVAL: Span = Span::secs(1);
 type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
-/// - `queue` contains the watches with `is_queued`. Each of them has something to send, unless its client is slow.
+/// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and `scan` those with `is_parked`.
 /// - `bytes` is the sum of the watches' memory use.
 /// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
     index: KeyIndex<WatchId>,
+    /// The watches that have something to send, except for those in `backlog` and `slow`.
     queue: VecDeque<WatchId>,
-    /// Connections whose send buffer is full.
-    slow: BTreeSet<ConnectionId>,
+    /// The queued watches that are catching up.
+    backlog: VecDeque<WatchId>,
+    /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
+    slow: BTreeMap<ConnectionId, Vec<u64>>,
+    scan: SharedScan,
     seen: Revision,
     bytes: usize,
     /// When the node stopped following the log.
@@ -91,7 +101,14 @@ struct Watch {
     /// How many changes of revision `next` have already been read, if that revision is sent in parts.
     offset: u64,
     is_behind: bool,
+    /// The watch has started in the past, or one read was not enough, and it has not been synced since.
+    is_catching_up: bool,
+    /// The watch is catching up, and its next read might scan many changes without finding an event.
+    may_scan_in_vain: bool,
+    is_parked: bool,
     is_queued: bool,
+    /// The watch has not been served yet.
+    is_new: bool,
     /// Whether a response must be sent even if there are no events.
     is_response_due: bool,
     /// The flow-control credit in bytes. A large revision may make it negative.
@@ -108,6 +125,21 @@ struct CachedResponse {
     events: Bytes,
 }
 
+/// The work of one call of [`Watches::serve`].
+struct Step<'l> {
+    limits: &'l Limits,
+    /// The bytes sent, and the equivalent of all other work.
+    bytes: usize,
+    cached: Option<CachedResponse>,
+    has_scanned_in_vain: bool,
+}
+
+impl Step<'_> {
+    fn has_room(&self) -> bool {
+        self.bytes < self.limits.watch_bytes_per_step
+    }
+}
+
 impl Watch {
     fn memory_bytes(&self) -> usize {
         WATCH_OVERHEAD_BYTES
@@ -115,9 +147,13 @@ impl Watch {
             + 2 * (self.keys.first.len() + self.keys.end.as_ref().map_or(0, Vec::len))
     }
 
-    /// Whether the watch needs to be served: a response is due, or it is behind and has credit.
+    /// Whether the watch needs to be served: a response is due, or it can read events.
     fn wants_turn(&self) -> bool {
-        self.is_response_due || self.is_behind && self.credit > 0
+        self.is_response_due || self.can_read()
+    }
+
+    fn can_read(&self) -> bool {
+        self.is_behind && self.credit > 0 && !self.is_parked
     }
 }
 
@@ -128,7 +164,7 @@ impl Watches {
 
     /// Whether events can be sent now.
     pub fn wants_turn(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || !self.backlog.is_empty() || !self.scan.is_empty()
     }
 
     pub fn deadline(&self, election_timeout: Span) -> Option<Time> {
@@ -141,20 +177,22 @@ impl Watches {
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.watches.keys().map(|(connection, _)| *connection).chain(self.slow.iter().copied())
+        self.watches.keys().map(|(connection, _)| *connection).chain(self.slow.keys().copied())
     }
 
     pub fn audit(&self) -> AuditResult {
         audit::compare("bytes of watches", self.bytes, self.watches.values().map(Watch::memory_bytes).sum())?;
-        let (mut indexed, mut queue): (Vec<_>, Vec<_>) = (self.index.entries().collect(), self.queue.iter().collect());
+        let slow = self.slow.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
+        let mut queue: Vec<_> = self.queue.iter().chain(&self.backlog).copied().chain(slow).collect();
+        let mut indexed: Vec<_> = self.index.entries().collect();
         indexed.sort_unstable();
         queue.sort_unstable();
         let watches = || self.watches.iter();
         audit::compare("index of watches", indexed, watches().map(|(id, watch)| (*id, &watch.keys)).collect())?;
-        let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| id);
+        let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| *id);
         audit::compare("queue of watches", queue, queued.collect())?;
-        let is_served =
-            watches().all(|(id, watch)| watch.is_queued || !watch.wants_turn() || self.slow.contains(&id.0));
+        self.scan.audit(watches().filter(|(_, watch)| watch.is_parked).map(|(id, watch)| (watch.next, *id)))?;
+        let is_served = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
         audit::require(is_served, "a watch has something to send, and is not queued")?;
         self.index.audit()
     }
@@ -185,7 +223,11 @@ impl Watches {
             next: from,
             offset: 0,
             is_behind: true,
+            is_catching_up: from <= service.revision(),
+            may_scan_in_vain: from <= service.revision(),
+            is_parked: false,
             is_queued: false,
+            is_new: true,
             is_response_due: true,
             credit: credit.into(),
             reported: from,
@@ -216,8 +258,10 @@ impl Watches {
         if let Some(watch) = self.watches.remove(&id) {
             self.bytes -= watch.memory_bytes();
             self.index.remove(&watch.keys, id);
+            self.scan.remove(watch.next, id);
             if watch.is_queued {
-                self.queue.retain(|queued| *queued != id);
+                self.dequeue(|queued| *queued == id);
+                self.slow.entry(id.0).and_modify(|tags| tags.retain(|tag| *tag != id.1));
             }
         }
     }
@@ -227,7 +271,9 @@ impl Watches {
         self.slow.remove(&connection);
         let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
         let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
-        self.queue.retain(|(queued, _)| *queued != connection);
+        if ids.iter().any(|id| self.watches[id].is_queued) {
+            self.dequeue(|(queued, _)| *queued == connection);
+        }
         for id in ids {
             self.watches.get_mut(&id).expect("the id was taken from `watches`").is_queued = false;
             self.remove(id);
@@ -237,20 +283,31 @@ impl Watches {
     /// Records that a client's send buffer is full (`open` is false) or has drained.
     pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
         if !open {
-            self.slow.insert(connection);
-        } else if self.slow.remove(&connection) {
-            let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
-            let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
-            ids.into_iter().for_each(|id| self.enqueue(id));
+            self.slow.entry(connection).or_default();
+            return;
+        }
+        // The order is kept. Otherwise the first watches of a slow client would starve the others.
+        for tag in self.slow.remove(&connection).unwrap_or_default() {
+            self.watches.get_mut(&(connection, tag)).expect("only existing watches are queued").is_queued = false;
+            self.enqueue((connection, tag));
         }
     }
 
     fn enqueue(&mut self, id: WatchId) {
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
-        if !watch.is_queued && watch.wants_turn() && !self.slow.contains(&id.0) {
+        if !watch.is_queued && watch.wants_turn() {
             watch.is_queued = true;
-            self.queue.push_back(id);
+            match self.slow.get_mut(&id.0) {
+                Some(tags) => tags.push(id.1),
+                None if watch.is_catching_up => self.backlog.push_back(id),
+                None => self.queue.push_back(id),
+            }
         }
+    }
+
+    fn dequeue(&mut self, is_removed: impl Fn(&WatchId) -> bool) {
+        self.queue.retain(|id| !is_removed(id));
+        self.backlog.retain(|id| !is_removed(id));
     }
 
     // ---- Changes to the service's state.
@@ -267,14 +324,17 @@ impl Watches {
     }
 
     fn look_up_changes<S: Service>(&mut self, service: &S) {
-        if service.oldest() > self.seen.next() {
+        if service.oldest_in_memory() > self.seen.next() {
             return self.mark_all_behind(service.revision());
         }
         let mut affected = Vec::new();
         let mut search = self.index.search();
-        service.changes_after(self.seen, &mut |revision, key| {
-            search.find(key, &mut |id| affected.push((revision, id)));
-        });
+        let mut from = self.seen.next();
+        while from <= service.revision() {
+            from = service.scan_changes(from, &mut |revision, key| {
+                search.find(key, &mut |id| affected.push((revision, id)));
+            });
+        }
         self.seen = service.revision();
         for (revision, id) in affected {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
@@ -286,7 +346,7 @@ impl Watches {
         }
     }
 
-    /// Marks every watch as behind. Some changes after `seen` are compacted, so every watch has to read the history.
+    /// Marks every watch as behind. Some changes after `seen` are freed, so every watch has to read the history.
     fn mark_all_behind(&mut self, revision: Revision) {
         let first = self.seen.next();
         self.seen = revision;
@@ -304,41 +364,52 @@ impl Watches {
 
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &S, limits: &Limits, out: &mut Vec<Output>) {
-        let (mut bytes, mut cached) = (0, None);
-        while bytes < limits.watch_bytes_per_step
+        let mut step = Step { limits, bytes: 0, cached: None, has_scanned_in_vain: false };
+        while step.has_room()
             && let Some(id) = self.queue.pop_front()
         {
-            let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
-            watch.is_queued = false;
-            if self.slow.contains(&id.0) {
-                // The watch is queued again once the client's buffer has drained.
-                continue;
-            }
-            if let Err(error) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
-                self.refuse(id, error.into(), out);
-                continue;
-            }
-            if watch.is_behind && watch.next < service.oldest() {
-                let refusal = Refusal::Compacted { oldest: service.oldest() };
-                self.refuse(id, refusal, out);
-                continue;
-            }
-            bytes += SERVE_COST_BYTES;
-            match watch.send(service, self.seen, id, limits.watch_response_bytes, &mut cached, out) {
-                Ok(sent_bytes) => bytes += sent_bytes,
-                Err(refusal) => {
-                    self.refuse(id, refusal, out);
-                    continue;
-                }
-            }
-            if watch.is_behind {
-                bytes += LONG_SCAN_COST_BYTES;
-                self.enqueue(id);
+            self.serve_one(service, id, &mut step, out);
+        }
+        // At least one watch catches up in each step, however busy the others are.
+        while let Some(id) = self.backlog.pop_front() {
+            self.serve_one(service, id, &mut step, out);
+            if !step.has_room() {
+                break;
             }
         }
-        if !self.queue.is_empty() {
+        if !self.queue.is_empty() || !self.backlog.is_empty() {
             Output::put_limit(out, Limit::WatchBytesPerStep);
         }
+        self.advance_scan(service);
+    }
+
+    fn serve_one<S: Service>(&mut self, service: &S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
+        if let Some(tags) = self.slow.get_mut(&id.0) {
+            return tags.push(id.1);
+        }
+        let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
+        watch.is_queued = false;
+        if let Err(error) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
+            return self.refuse(id, error.into(), out);
+        }
+        let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };
+        if watch.is_behind && watch.next < oldest {
+            return self.refuse(id, Refusal::Compacted { oldest: service.oldest() }, out);
+        }
+        if watch.can_read() && watch.may_scan_in_vain && (step.has_scanned_in_vain || !self.scan.is_empty()) {
+            watch.is_parked = true;
+            self.scan.insert(watch.next, id);
+        }
+        let reads = watch.can_read();
+        match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
+            Ok(sent_bytes) => step.bytes += SERVE_COST_BYTES + sent_bytes,
+            Err(refusal) => return self.refuse(id, refusal, out),
+        }
+        if reads && watch.is_behind {
+            step.bytes += LONG_SCAN_COST_BYTES;
+            step.has_scanned_in_vain |= watch.may_scan_in_vain;
+        }
+        self.enqueue(id);
     }
 
     fn refuse(&mut self, id: WatchId, refusal: Refusal, out: &mut Vec<Output>) {
@@ -405,7 +476,7 @@ impl Watch {
         out: &mut Vec<Output>,
     ) -> Result<usize, Refusal> {
         let mut events = Bytes::new();
-        if self.is_behind && self.credit > 0 {
+        if self.can_read() {
             let room = bytes_max.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
             let same = |cached: &&mut CachedResponse| (&cached.request, cached.from) == (&self.request, from);
@@ -423,6 +494,8 @@ impl Watch {
             // events.
             self.is_response_due |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
+            self.is_catching_up = self.is_behind;
+            self.may_scan_in_vain = self.is_behind && self.offset == 0 && events.is_empty();
             if self.is_behind && events.len() >= bytes_max {
                 Output::put_limit(out, Limit::WatchResponseBytes);
             }

@@ -21,6 +21,8 @@ struct HistoryService {
 }
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
+/// The most revisions that one read of the history visits.
+const SCANNED_REVISIONS: u64 = 4;
 
 impl HistoryService {
     fn write(&mut self, pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
@@ -46,15 +48,18 @@ impl Service for HistoryService {
         Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
     }
 
-    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
-        assert!(revision.next() >= self.oldest);
-        self.changes_from(revision.next()).iter().for_each(|(revision, key, _)| visit(*revision, key));
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+        assert!(from >= self.oldest);
+        let end = Revision(from.0 + SCANNED_REVISIONS).min(self.revision.next()).max(from);
+        let changes = self.changes_from(from).iter().take_while(|(revision, ..)| *revision < end);
+        changes.for_each(|(revision, key, _)| visit(*revision, key));
+        end
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         assert!(from.revision >= self.oldest);
         for changes in self.changes_from(from.revision).chunk_by(|one, other| one.0 == other.0) {
-            if events.len() >= room {
+            if events.len() >= room || changes[0].0.0 >= from.revision.0 + SCANNED_REVISIONS {
                 return changes[0].0.into();
             }
             for change in changes.iter().filter(|change| (watch[0]..watch[1]).contains(&change.1[0])) {

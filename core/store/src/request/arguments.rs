@@ -134,6 +134,10 @@ pub struct Range<'a> {
     pub modified: (Revision, Revision),
     /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
+    /// Set if the range continues a read that has begun at the revision `at`. It then succeeds although `at` is
+    /// compacted, while the member still has that history in memory. It also sees this many changes of the revision
+    /// after `at`, which is the state in the middle of a transaction. Only a read-only request may set it.
+    pub continuation: Option<u64>,
 }
 
 const ANY_REVISION: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
@@ -153,6 +157,7 @@ impl<'a> Range<'a> {
             part: Part::Entries,
             modified: ANY_REVISION,
             created: ANY_REVISION,
+            continuation: None,
         }
     }
 
@@ -190,7 +195,7 @@ mod range_flags {
     pub const CREATED: u8 = 16;
     pub const KEYS: u8 = 32;
     pub const COUNT: u8 = 64;
-    pub const ALL: u8 = 127;
+    pub const CONTINUATION: u8 = 128;
 }
 
 mod put_flags {
@@ -208,8 +213,8 @@ pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
 
 impl<'a> Codec<'a> for Range<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
-        use range_flags::{AT, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
-        let Range { keys, at, limit, order, part, modified, created } = *self;
+        use range_flags::{AT, CONTINUATION, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
+        let Range { keys, at, limit, order, part, modified, created, continuation } = *self;
         let flags = flags([
             (AT, at != Revision(0)),
             (LIMIT, limit != u32::MAX),
@@ -218,6 +223,7 @@ impl<'a> Codec<'a> for Range<'a> {
             (CREATED, created != ANY_REVISION),
             (KEYS, part == Part::Keys),
             (COUNT, part == Part::Count),
+            (CONTINUATION, continuation.is_some()),
         ]);
         out.push(flags);
         keys.encode(out);
@@ -230,6 +236,9 @@ impl<'a> Codec<'a> for Range<'a> {
         if flags & ORDER != 0 {
             out.push(order.by as u8 * 2 + u8::from(order.descending));
         }
+        if let Some(changes) = continuation {
+            push_words(out, [changes]);
+        }
         for (flag, (first, last)) in [(MODIFIED, modified), (CREATED, created)] {
             if flags & flag != 0 {
                 push_words(out, [first.0, last.0]);
@@ -239,8 +248,8 @@ impl<'a> Codec<'a> for Range<'a> {
 
     #[inline]
     fn decode(from: &mut Cursor<'a>) -> Option<Self> {
-        use range_flags::{ALL, AT, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
-        let flags = from.u8().filter(|flags| flags & !ALL == 0)?;
+        use range_flags::{AT, CONTINUATION, COUNT, CREATED, KEYS, LIMIT, MODIFIED, ORDER};
+        let flags = from.u8()?;
         let mut range = Range::new(Keys::decode(from)?);
         if flags & AT != 0 {
             range.at = Revision(from.u64()?);
@@ -253,6 +262,9 @@ impl<'a> Codec<'a> for Range<'a> {
             let by = [SortBy::Key, SortBy::Version, SortBy::Created, SortBy::Modified, SortBy::Value]
                 .get(usize::from(order / 2))?;
             range.order = Order { by: *by, descending: order % 2 == 1 };
+        }
+        if flags & CONTINUATION != 0 {
+            range.continuation = Some(from.u64()?);
         }
         if flags & MODIFIED != 0 {
             range.modified = (Revision(from.u64()?), Revision(from.u64()?));

@@ -2,7 +2,7 @@
 
 use super::{
     Store,
-    history::{Change, Position, StateAfter},
+    history::{Change, Position, ReadView, StateAfter},
 };
 use crate::{Event, Metadata, Pair, Watch, codec::Codec};
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ impl Store {
         out: &mut Vec<u8>,
     ) -> EventCursor {
         let (start, mut revision) = (out.len(), from.revision);
-        assert!(revision >= self.history.compacted(), "revision {revision} is compacted");
+        assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is freed");
         let mut revision_start = start;
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
@@ -27,7 +27,7 @@ impl Store {
                     return change.revision.into();
                 }
                 (revision, revision_start) = (change.revision, out.len());
-            } else if watch.previous && out.len() - revision_start >= bytes_max.max(self.work_limits.reply_bytes) {
+            } else if out.len() - revision_start >= bytes_max.max(self.work_limits.reply_bytes) {
                 if revision_start > start {
                     // Leave this revision to the next message. A partial revision never shares a message with other
                     // revisions, so that the client need not parse the message to separate them.
@@ -56,7 +56,7 @@ impl Store {
         if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
             // The same request wrote this entry, so no client has seen it. As in etcd, report the entry from before
             // the request.
-            let first = self.history.first_after(Revision(change.revision.0 - 1), position);
+            let first = self.history.first_after(ReadView::at(Revision(change.revision.0 - 1)), position);
             before = first.and_then(|first| first.before.as_ref());
         }
         Event {

@@ -3,14 +3,13 @@
 
 use super::{
     ALARMS_MAX, Entry, Store,
-    history::Position,
+    history::{Position, ReadView},
     key::Key,
     leases::{Expiry, TTL_MAX, TTL_MIN},
     read::Pagination,
 };
 use crate::{
     ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer, request::RAISED_REVISION_MAX,
-    watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
@@ -33,7 +32,7 @@ impl Store {
         let start = self.history.end();
         let mut execution =
             Execution { at, revision: Revision(self.revision.0 + 1), operation_count: 0, may_rewrite: false };
-        let mut writer = Writer::new(reply, &self.work_limits);
+        let mut writer = self.writer(reply);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(error) = result {
             self.undo(start);
@@ -48,6 +47,7 @@ impl Store {
             self.revision = revision;
             self.history.trim(self.history_bytes, revision);
         }
+        self.history.free(self.compacted_bytes_max());
     }
 
     fn run(
@@ -152,9 +152,6 @@ impl Store {
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-            if !self.leases.can_attach(lease, key, self.work_limits.deletion_bytes) {
-                return Err(ExecutionError::TooLarge);
-            }
         }
         let key_hash = xxh3_64(key);
         let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
@@ -197,7 +194,7 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let mut deleted = Vec::new();
         let mut next = None;
-        for (key, entry) in self.entries_at(keys, Revision(u64::MAX)) {
+        for (key, entry) in self.entries_at(keys, ReadView::CURRENT) {
             if deleted.len() == limit as usize {
                 next = Some(key.clone());
                 break;
@@ -206,7 +203,6 @@ impl Store {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
             writer.visit()?;
-            writer.charge_deletion(deletion_bytes(key.as_slice()))?;
             deleted.push(key.clone());
         }
         let mut pairs = writer.pairs(true);

@@ -4,6 +4,10 @@
 //! The changes of one key are linked in both directions. The entry that a change wrote is held by the key's next
 //! change, or by the store if the key has not changed again. A key's entry at an earlier revision is found by going
 //! back from the key's latest change.
+//!
+//! A compaction takes effect at once, but the newest compacted changes stay in memory, up to a limit in bytes. They
+//! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
+//! can observe them.
 
 use super::{Entry, key::Key};
 use alloc::{
@@ -20,8 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of changes per chunk. A chunk is allocated at its full size.
 const CHUNK_SIZE: u64 = 1 << 7;
-/// Maximum number of retained changes, so that the distance between any two of them fits into 32 bits.
-const CHANGES_MAX: u64 = u32::MAX as u64;
+/// Maximum number of retained changes, so that the distance between any two changes in memory fits into 32 bits.
+const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
 /// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
 /// This number is part of the replicated behaviour, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
@@ -37,6 +41,25 @@ impl Position {
 
     fn back(self, distance: u32) -> Option<Self> {
         if distance == 0 { None } else { self.0.checked_sub(u64::from(distance)).map(Position) }
+    }
+}
+
+/// The state that a read sees: all changes up to `revision`, and the changes before the position `until`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadView {
+    pub revision: Revision,
+    pub until: Position,
+}
+
+impl ReadView {
+    pub const CURRENT: ReadView = ReadView::at(Revision(u64::MAX));
+
+    pub const fn at(revision: Revision) -> Self {
+        Self { revision, until: Position(0) }
+    }
+
+    pub fn includes(self, revision: Revision, position: Position) -> bool {
+        revision <= self.revision || position < self.until
     }
 }
 
@@ -88,7 +111,8 @@ struct Chunk {
 ///
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
 /// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights (approximate memory use).
-/// - `deleted_keys` holds the deleted keys that still have a retained change, each with the position of its deletion.
+/// - Changes `freed_until..first` are compacted and still in memory. `compacted_bytes` is the sum of their weights.
+/// - `deleted_keys` holds the deleted keys that have a change in memory, each with the position of its deletion.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// The chunks, starting with chunk number `first_chunk`. A change's index in its chunk is its position modulo
@@ -105,6 +129,9 @@ pub(super) struct History {
     pinned_from: Option<u64>,
     /// Changes before this position have been freed.
     freed_until: u64,
+    /// All changes from this revision on are in memory. It is never above `compacted`.
+    oldest_in_memory: Revision,
+    compacted_bytes: u64,
 }
 
 /// The state of a key after a change.
@@ -121,7 +148,6 @@ pub(super) enum StateAfter<'a> {
 impl PartialEq for History {
     fn eq(&self, other: &Self) -> bool {
         (self.first, self.end, self.compacted) == (other.first, other.end, other.compacted)
-            && self.deleted_keys == other.deleted_keys
             && self.range(self.first()..self.end()).eq(other.range(other.first()..other.end()))
     }
 }
@@ -149,6 +175,8 @@ impl History {
             fingerprint: 0,
             pinned_from: None,
             freed_until: first,
+            oldest_in_memory: compacted,
+            compacted_bytes: 0,
         }
     }
 
@@ -166,9 +194,14 @@ impl History {
         self.compacted
     }
 
+    /// The oldest revision at which a read or a watch in progress can continue.
+    pub fn oldest_in_memory(&self) -> Revision {
+        self.oldest_in_memory
+    }
+
     /// The revision of the latest change.
     pub fn latest(&self) -> Revision {
-        let last = self.end.checked_sub(1).and_then(|last| self.get(Position(last)));
+        let last = self.end.checked_sub(1).and_then(|last| self.in_memory(Position(last)));
         last.map_or(Revision(0), |change| change.revision)
     }
 
@@ -185,12 +218,12 @@ impl History {
         if position.0 < self.first { None } else { self.in_memory(position) }
     }
 
-    /// The position of the first retained change at this revision or later.
+    /// The position of the first change in memory at this revision or later.
     pub fn first_at(&self, revision: Revision) -> Position {
-        let (mut low, mut high) = (self.first, self.end);
+        let (mut low, mut high) = (self.freed_until, self.end);
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.get(Position(middle)).expect("it is retained").revision < revision {
+            if self.in_memory(Position(middle)).expect("it is not freed").revision < revision {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -211,7 +244,7 @@ impl History {
         self.chunks.get(chunk as usize)?.changes.get((position % CHUNK_SIZE) as usize)?.as_ref()
     }
 
-    /// The links of a change between `first` and `end`.
+    /// The links of a change in memory.
     fn links(&self, Position(position): Position) -> &Links {
         &self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize].links[(position % CHUNK_SIZE) as usize]
     }
@@ -226,8 +259,8 @@ impl History {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
 
-    /// The deleted keys that still have a retained change, starting at `from`. Each comes with the position of its
-    /// latest change.
+    /// The deleted keys that have a change in memory, starting at `from`. Each comes with the position of its latest
+    /// change.
     pub fn deleted_keys<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
         self.deleted_keys.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
     }
@@ -275,7 +308,7 @@ impl History {
 
     /// Links a key's previous change to the change about to be added, and returns the new change's links.
     fn link(&mut self, previous: Position) -> Links {
-        if !(self.first..self.end).contains(&previous.0) {
+        if !(self.freed_until..self.end).contains(&previous.0) {
             return Links::default();
         }
         let distance = (self.end - previous.0) as u32;
@@ -304,7 +337,7 @@ impl History {
         if change.is_deletion {
             self.deleted_keys.remove(&change.key);
         }
-        if let Some(previous) = self.end().back(links.previous).filter(|previous| previous.0 >= self.first) {
+        if let Some(previous) = self.end().back(links.previous).filter(|previous| previous.0 >= self.freed_until) {
             self.links_mut(previous).next = 0;
             if change.before.is_none() {
                 self.deleted_keys.insert(change.key.clone(), previous);
@@ -313,9 +346,9 @@ impl History {
         change
     }
 
-    /// The first change of a key after `revision`, if there is one. `latest` is the key's latest change.
-    pub fn first_after(&self, revision: Revision, latest: Position) -> Option<&Change> {
-        let later = |position| self.get(position).filter(|change| change.revision > revision);
+    /// The first change of a key that `view` does not include, if there is one. `latest` is the key's latest change.
+    pub fn first_after(&self, view: ReadView, latest: Position) -> Option<&Change> {
+        let later = |position| self.in_memory(position).filter(|change| !view.includes(change.revision, position));
         let (mut position, mut change) = (latest, later(latest)?);
         loop {
             let Links { previous, skip, .. } = *self.links(position);
@@ -327,23 +360,28 @@ impl History {
         }
     }
 
-    /// The state of the key after the given retained change.
+    /// The state of the key after the given change, which is in memory.
     pub fn state_after(&self, position: Position, change: &Change) -> StateAfter<'_> {
         let next = self.links(position).next;
-        match self.get(Position(position.0 + u64::from(next))).map(|next| &next.before) {
+        match self.in_memory(Position(position.0 + u64::from(next))).map(|next| &next.before) {
             _ if change.is_deletion => StateAfter::Absent,
             Some(Some(entry)) if next != 0 => StateAfter::Replaced(entry),
             _ => StateAfter::Current,
         }
     }
 
-    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
-        let (mut bytes, mut fingerprint) = (0, 0_u64);
+    pub fn audit(&self, has_snapshot: bool, compacted_bytes_max: u64) -> AuditResult {
+        let (mut bytes, mut compacted_bytes, mut fingerprint) = (0, 0, 0_u64);
         let mut latest_by_key = BTreeMap::new();
-        for (position, change) in self.range(self.first()..self.end()) {
-            bytes += change.weight();
-            fingerprint = fingerprint.wrapping_add(change.hash(position.0));
-            audit::require(change.revision >= self.compacted, "a compacted change is retained")?;
+        for (position, change) in self.range(Position(self.freed_until)..self.end()) {
+            let is_compacted = position < self.first();
+            audit::compare("whether a change is compacted", is_compacted, change.revision < self.compacted)?;
+            if is_compacted {
+                compacted_bytes += change.weight();
+            } else {
+                bytes += change.weight();
+                fingerprint = fingerprint.wrapping_add(change.hash(position.0));
+            }
             if let Some((previous, _)) = latest_by_key.insert(&change.key, (position, change.is_deletion)) {
                 let links = (self.links(previous).next, self.links(position).previous);
                 let distance = (position.0 - previous.0) as u32;
@@ -354,7 +392,8 @@ impl History {
         let deleted: Vec<_> = deleted.map(|(key, (position, _))| (*key, *position)).collect();
         audit::compare("deleted keys", self.deleted_keys(Bound::Unbounded).collect(), deleted)?;
         audit::require(has_snapshot || self.pinned_from.is_none(), "changes are kept for a snapshot that has ended")?;
-        audit::compare("first change in memory", self.freed_until, self.pinned_from.unwrap_or(self.first))?;
+        audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
+        audit::require(!self.can_free(compacted_bytes_max), "too many compacted changes are in memory")?;
         audit::compare("bytes of the history", self.bytes(), bytes)?;
         audit::compare("hash of the history", self.fingerprint, fingerprint)
     }
@@ -382,31 +421,36 @@ impl History {
     fn forget_first(&mut self) {
         let change = self.get(self.first()).expect("there is a change");
         let (weight, hash) = (change.weight(), change.hash(self.first));
-        if change.is_deletion && self.links(self.first()).next == 0 {
-            let key = change.key.clone();
-            self.deleted_keys.remove(&key);
-        }
         self.bytes -= weight;
+        self.compacted_bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_sub(hash);
         self.first += 1;
-        self.free();
     }
 
     /// Keeps the retained changes in memory until [`History::unpin`].
     pub fn pin(&mut self) {
-        self.unpin();
         self.pinned_from = Some(self.first);
     }
 
     pub fn unpin(&mut self) {
         self.pinned_from = None;
-        self.free();
     }
 
-    fn free(&mut self) {
-        while self.freed_until < self.pinned_from.unwrap_or(self.first) {
-            let index = (self.freed_until % CHUNK_SIZE) as usize;
-            self.chunks[0].changes[index] = None;
+    fn can_free(&self, bytes_max: u64) -> bool {
+        self.compacted_bytes > bytes_max && self.freed_until < self.pinned_from.unwrap_or(self.first)
+    }
+
+    /// Frees the oldest compacted changes until the others take at most `bytes_max` bytes.
+    #[inline]
+    pub fn free(&mut self, bytes_max: u64) {
+        while self.can_free(bytes_max) {
+            let (chunk, index) = (&mut self.chunks[0], (self.freed_until % CHUNK_SIZE) as usize);
+            let change = chunk.changes[index].take().expect("it is not freed");
+            if change.is_deletion && chunk.links[index].next == 0 {
+                self.deleted_keys.remove(&change.key);
+            }
+            self.compacted_bytes -= change.weight();
+            self.oldest_in_memory = change.revision.next();
             self.freed_until += 1;
             if self.freed_until.is_multiple_of(CHUNK_SIZE) {
                 self.chunks.pop_front();

@@ -48,12 +48,21 @@ pub struct Limits {
     /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
     /// requests that add data are refused, except within a [reserve for locks](quota).
     pub quota_bytes: u64,
+    /// How much compacted history stays in memory, for the reads and watches that were in progress. Such a read fails
+    /// only if more than this was written and compacted since it began. The cluster's `history_bytes` caps this limit.
+    pub compacted_bytes_max: u64,
 }
 
 /// By default, values and requests may be as large as in etcd.
 impl Default for Limits {
     fn default() -> Self {
-        Self { key_bytes_max: 4 << 10, value_bytes_max: 3 << 19, request_bytes_max: 2 << 20, quota_bytes: u64::MAX }
+        Self {
+            key_bytes_max: 4 << 10,
+            value_bytes_max: 3 << 19,
+            request_bytes_max: 2 << 20,
+            quota_bytes: u64::MAX,
+            compacted_bytes_max: 32 << 20,
+        }
     }
 }
 
@@ -174,6 +183,15 @@ impl Store {
         self.entries.range(core::ops::Bound::Unbounded).map(|(key, entry)| entry.pair(key.as_slice()))
     }
 
+    fn compacted_bytes_max(&self) -> u64 {
+        self.limits.compacted_bytes_max.min(self.history_bytes)
+    }
+
+    fn writer<'a>(&self, reply: &'a mut Vec<u8>) -> Writer<'a> {
+        let WorkLimits { reply_bytes, request_keys, key_passes, .. } = self.work_limits;
+        Writer::new(reply, reply_bytes, request_keys.saturating_add(key_passes.saturating_mul(self.len())))
+    }
+
     // ---- Changes of single keys. The caller records them in the history.
 
     /// Adds an entry for a key that must be absent.
@@ -229,6 +247,7 @@ impl Store {
 impl Service for Store {
     fn configure(&mut self, configuration: &Configuration) {
         self.history_bytes = configuration.history_bytes();
+        self.history.free(self.compacted_bytes_max());
     }
 
     fn revision(&self) -> Revision {
@@ -260,7 +279,7 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = Writer::new(reply, &self.work_limits);
+        let mut writer = self.writer(reply);
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }
@@ -321,10 +340,20 @@ impl Service for Store {
         self.history.compacted()
     }
 
-    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
-        for (_, change) in self.history.range(self.history.first_at(revision.next())..self.history.end()) {
-            visit(change.revision, change.key.as_slice());
+    fn oldest_in_memory(&self) -> Revision {
+        self.history.oldest_in_memory()
+    }
+
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+        let mut revision = from;
+        for (visited, (_, change)) in self.history.range(self.history.first_at(from)..self.history.end()).enumerate() {
+            if change.revision != revision && visited >= self.work_limits.scanned_changes {
+                return change.revision;
+            }
+            revision = change.revision;
+            visit(revision, change.key.as_slice());
         }
+        from.max(self.revision.next())
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
@@ -353,7 +382,7 @@ impl Service for Store {
         let has_snapshot = self.snapshot_progress.is_some();
         let attached = entries().map(|(key, entry)| (entry.metadata.lease, key));
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
-        self.history.audit(has_snapshot)
+        self.history.audit(has_snapshot, self.compacted_bytes_max())
     }
 
     fn snapshot_begin(&mut self) {

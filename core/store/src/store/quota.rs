@@ -12,10 +12,10 @@
 //! kinds are admitted only while the state is below a ceiling. Above the ceiling, the growth of both branches of a
 //! transaction is counted, and space freed by deletions is not subtracted.
 
-use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
+use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, history::ReadView, leases::LEASE_BYTES};
 use crate::{List, Operation, Put, PutLease, reply::Writer};
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision, message::AlarmKind, service::RequestError};
+use iosdb_core::{LeaseId, message::AlarmKind, service::RequestError};
 
 /// Bytes by which a request may lengthen existing values.
 const SLACK_BYTES: u64 = 64;
@@ -46,12 +46,7 @@ impl Store {
         }
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
         let mut growth = Growth::default();
-        self.estimate_growth(
-            operations,
-            is_below_ceiling,
-            &mut growth,
-            &mut Writer::new(&mut Vec::new(), &self.work_limits),
-        );
+        self.estimate_growth(operations, is_below_ceiling, &mut growth, &mut self.writer(&mut Vec::new()));
         let allowance = if is_below_ceiling { growth.freed_bytes + SLACK_BYTES } else { 0 };
         let fits_reserve = self.reserve_used() + growth.reserved_bytes <= (quota / 16).max(RESERVE_BYTES_MIN);
         let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };
@@ -88,7 +83,7 @@ impl Store {
                 Operation::Put(Put { value: None, .. }) => {}
                 Operation::Grant { .. } => growth.reserved_bytes += LEASE_BYTES,
                 Operation::Delete { keys, limit, .. } => {
-                    let deleted = self.entries_at(keys, Revision(u64::MAX)).take(DELETED_KEYS_MAX.min(limit as usize));
+                    let deleted = self.entries_at(keys, ReadView::CURRENT).take(DELETED_KEYS_MAX.min(limit as usize));
                     growth.freed_bytes += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {

@@ -1,6 +1,10 @@
 //! Reads of the store: ranges of keys at the current or an earlier revision, and conditions on keys.
 
-use super::{Entry, Store, key::Key};
+use super::{
+    Entry, Store,
+    history::{Position, ReadView},
+    key::Key,
+};
 use crate::{
     Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
     reply::Writer,
@@ -16,6 +20,13 @@ pub(super) enum Pagination {
     Allowed,
     /// The result must be complete: the request writes, so the client cannot read a further page in the same state.
     Forbidden,
+}
+
+impl Pagination {
+    /// The most keys that one range visits, if a page has `page_keys` keys.
+    fn keys_max(self, page_keys: usize) -> usize {
+        if self == Pagination::Allowed { page_keys } else { usize::MAX }
+    }
 }
 
 impl Store {
@@ -77,7 +88,7 @@ impl Store {
 
     fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
         let mut is_empty = true;
-        for (_, entry) in self.entries_at(compare.keys, self.revision) {
+        for (_, entry) in self.entries_at(compare.keys, ReadView::at(self.revision)) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
@@ -88,33 +99,45 @@ impl Store {
         Ok(!is_empty || meets_condition(compare, &Metadata::default(), None))
     }
 
+    /// The state that a range reads.
+    fn view_of(&self, range: &Range<'_>, pagination: Pagination) -> Result<ReadView, ExecutionError> {
+        let (history, compacted) = (&self.history, self.history.compacted());
+        match (range.at, range.continuation) {
+            // The compacted changes in memory differ between members, so a write must not depend on them.
+            (_, Some(_)) if pagination == Pagination::Forbidden => Err(ExecutionError::Malformed),
+            (Revision(0), _) => Ok(ReadView::CURRENT),
+            (Range::NEGATIVE_REVISION, _) => Err(ExecutionError::Compacted(compacted)),
+            (at, _) if at > self.revision => Err(ExecutionError::FutureRevision(self.revision)),
+            (at, None) if at >= compacted => Ok(ReadView::at(at)),
+            (at, Some(changes)) if at >= history.oldest_in_memory() => {
+                let until = Position(history.first_at(at.next()).0.saturating_add(changes));
+                Ok(ReadView { revision: at, until: until.min(history.first_at(at.next().next())) })
+            }
+            _ => Err(ExecutionError::Compacted(compacted)),
+        }
+    }
+
     fn read_range(
         &self,
         range: &Range<'_>,
         pagination: Pagination,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
-        let at = match range.at {
-            Revision(0) => Revision(u64::MAX),
-            Range::NEGATIVE_REVISION => return Err(ExecutionError::Compacted(self.history.compacted())),
-            at if at > self.revision => return Err(ExecutionError::FutureRevision(self.revision)),
-            at if at < self.history.compacted() => return Err(ExecutionError::Compacted(self.history.compacted())),
-            at => at,
-        };
+        let view = self.view_of(range, pagination)?;
         if range.order != Order::default() {
-            return self.read_sorted_range(range, at, writer);
+            return self.read_sorted_range(range, view, pagination, writer);
         }
         let mut found = writer.pairs(false);
         // Inside a request that has changed keys, the latest change is above the store's revision.
-        let is_current = at >= self.history.latest();
+        let is_current = view.revision >= self.history.latest();
         if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && is_current {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
             found.end(self.len() as u64 > u64::from(range.limit), b"");
             return Ok(());
         }
         let WorkLimits { request_keys, range_keys, .. } = self.work_limits;
-        let visited_max = if range.part == Part::Count { request_keys } else { range_keys };
-        for (visited, (key, entry)) in self.entries_at(range.keys, at).enumerate() {
+        let visited_max = pagination.keys_max(if range.part == Part::Count { request_keys } else { range_keys });
+        for (visited, (key, entry)) in self.entries_at(range.keys, view).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
@@ -143,12 +166,17 @@ impl Store {
     fn read_sorted_range(
         &self,
         range: &Range<'_>,
-        at: Revision,
+        view: ReadView,
+        pagination: Pagination,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
-        for (key, entry) in self.entries_at(range.keys, at) {
+        for (key, entry) in self.entries_at(range.keys, view) {
             writer.visit()?;
+            // A client that only reads can sort the pages itself, without blocking the member.
+            if entries.len() == pagination.keys_max(self.work_limits.request_keys) {
+                return Err(ExecutionError::TooLarge);
+            }
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         // The sort is stable, so ties stay in the order of their keys in both directions.
@@ -166,19 +194,22 @@ impl Store {
         Ok(())
     }
 
-    /// Iterates over `keys` in order, with their entries at revision `at`, which must not be compacted. The entry is
-    /// `None` if the key did not exist then. A future revision reads the current state.
+    /// Iterates over `keys` in order, with their entries in `view`, whose changes must be in memory. The entry is `None`
+    /// if the key did not exist then.
     pub(super) fn entries_at<'s>(
         &'s self,
         keys: Keys<'s>,
-        at: Revision,
+        view: ReadView,
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
-        let from = Key::new(keys.first());
+        let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A read of the current state skips deleted keys.
-        let is_past = at < self.history.latest();
-        let mut deleted_keys =
-            self.history.deleted_keys(Bound::Included(&from)).take_while(move |_| is_past).peekable();
+        let is_past = view.revision < history.latest();
+        let mut deleted_keys = history.deleted_keys(Bound::Included(&from)).take_while(move |_| is_past).peekable();
+        // Deletions that are compacted and irrelevant to the view are skipped, so that all members visit the same keys.
+        let is_compacted = view.revision < history.compacted();
+        let first_deletion = if is_compacted { history.first_at(view.revision.next()) } else { history.first() };
+        let replaced = move |latest| history.first_after(view, latest).map(|change| change.before.as_ref());
         let entries = core::iter::from_fn(move || {
             let is_current = match (current.peek(), deleted_keys.peek()) {
                 (Some((one, _)), Some((other, _))) => one < other,
@@ -186,15 +217,13 @@ impl Store {
             };
             if !is_current {
                 let (key, latest) = deleted_keys.next()?;
-                return Some((key, self.history.first_after(at, latest).and_then(|change| change.before.as_ref())));
+                return Some((key, (latest >= first_deletion).then(|| replaced(latest).flatten())));
             }
             let (key, entry) = current.next()?;
-            if entry.metadata.modified <= at {
-                return Some((key, Some(entry)));
-            }
-            Some((key, self.history.first_after(at, entry.change).and_then(|change| change.before.as_ref())))
+            let is_included = view.includes(entry.metadata.modified, entry.change);
+            Some((key, Some(if is_included { Some(entry) } else { replaced(entry.change).flatten() })))
         });
-        entries.take_while(move |(key, _)| keys.contains(key.as_slice()))
+        entries.take_while(move |(key, _)| keys.contains(key.as_slice())).filter_map(|(key, entry)| Some((key, entry?)))
     }
 }
 

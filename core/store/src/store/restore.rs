@@ -33,7 +33,7 @@ impl Store {
     /// Moves the revision and the lease id counter to `first`. Each lease gets a new id and its full time to live.
     pub(super) fn restart_counters_at(&mut self, first: u64) {
         self.revision = Revision(first);
-        self.history.compact(self.revision);
+        self.history = History::new(self.history.end(), self.revision);
         self.leases.id_counter = first;
         let old_ids: Vec<LeaseId> = self.leases().collect();
         // All new ids are allocated before any old lease is removed, so no new id equals an old one.

@@ -10,6 +10,7 @@ use crate::{
     limits::Limits,
     messages::etcdserverpb::ResponseHeader,
     status::{MemberStatus, member_id},
+    transport::ReplyPart,
     version::Version,
 };
 use bytes::Bytes;
@@ -124,9 +125,13 @@ impl Call {
 
     /// Sends a message, ignoring backpressure. A streaming call uses [`Call::send`].
     pub fn reply(&self, message: &impl Message) {
-        let bytes = Bytes::from(message.encode_to_vec());
-        self.inbox.borrow_mut().unread_bytes += bytes.len();
-        self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, bytes));
+        self.reply_part(ReplyPart::Whole(message.encode_to_vec().into()));
+    }
+
+    /// Sends a part of a message, ignoring backpressure.
+    pub fn reply_part(&self, part: ReplyPart) {
+        self.inbox.borrow_mut().unread_bytes += part.len();
+        self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, part));
     }
 
     /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.

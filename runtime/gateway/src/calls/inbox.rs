@@ -95,6 +95,12 @@ pub(super) struct Inbox {
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
     pub watches: BTreeSet<RequestId>,
+    /// The call has opened a watch at some time.
+    pub has_watch_connection: bool,
+    /// Bytes of the watch events among `events`.
+    watch_bytes: usize,
+    /// The node was told to send no more events.
+    are_watches_paused: bool,
 }
 
 impl Inbox {
@@ -105,9 +111,13 @@ impl Inbox {
 
     pub fn push(&mut self, event: CallEvent) {
         self.memory.add(event.size());
-        if let CallEvent::Message(_) = event {
-            self.message_bytes += event.size();
-            self.received_count += 1;
+        match event {
+            CallEvent::Message(_) => {
+                self.message_bytes += event.size();
+                self.received_count += 1;
+            }
+            CallEvent::WatchEvents { .. } => self.watch_bytes += event.size(),
+            _ => {}
         }
         self.events.push_back(event);
     }
@@ -115,8 +125,10 @@ impl Inbox {
     pub fn pop(&mut self) -> Option<CallEvent> {
         let event = self.events.pop_front()?;
         self.memory.remove(event.size());
-        if let CallEvent::Message(_) = event {
-            self.message_bytes -= event.size();
+        match event {
+            CallEvent::Message(_) => self.message_bytes -= event.size(),
+            CallEvent::WatchEvents { .. } => self.watch_bytes -= event.size(),
+            _ => {}
         }
         Some(event)
     }
@@ -127,6 +139,13 @@ impl Inbox {
         let message = message.clone();
         self.pop();
         Some(message)
+    }
+
+    /// The flow control of all watches of the call: they pause while more than `bytes_max` bytes of their events wait
+    /// here, until all those events are handled. Returns whether they may run, if that has changed.
+    pub fn update_watch_flow(&mut self, bytes_max: usize) -> Option<bool> {
+        let is_paused = self.watch_bytes > if self.are_watches_paused { 0 } else { bytes_max };
+        (std::mem::replace(&mut self.are_watches_paused, is_paused) != is_paused).then_some(!is_paused)
     }
 
     /// Whether the call must wait until its client has read replies.

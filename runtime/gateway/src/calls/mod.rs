@@ -6,7 +6,7 @@
 //! through which it talks to [its client](call) and to [the cluster](requests).
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
-//! queued messages, and the [`crate::Gateway`] limits the memory of all calls together.
+//! queued messages, and pauses its watches at the node. The [`crate::Gateway`] limits the memory of all calls together.
 
 mod call;
 mod inbox;
@@ -22,7 +22,7 @@ use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
-    sessions::{DIRECT_CONNECTION, StoreRequest},
+    sessions::{StoreRequest, is_of_session, watch_connection},
     status::MemberStatus,
     version::Version,
 };
@@ -154,6 +154,10 @@ impl Calls {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
             if let Poll::Ready(result) = task.future.as_mut().poll(context) {
                 self.end(call, result);
+            } else if let shared = &mut *self.shared.borrow_mut()
+                && let Some(open) = task.inbox.borrow_mut().update_watch_flow(shared.limits.unread_bytes_max)
+            {
+                shared.sessions.notify(Input::FlowControl { connection: watch_connection(call), open });
             }
         }
     }
@@ -209,9 +213,14 @@ impl Calls {
         let Some(task) = self.tasks.remove(&call) else { return };
         self.leader_required_count -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
+        let has_watch_connection = task.inbox.borrow().has_watch_connection;
         // Dropping the future may submit requests, so `self.shared` must not be borrowed here.
         drop(task);
-        watches.into_iter().for_each(|watch| self.shared.borrow_mut().unwatch(watch));
+        let shared = &mut *self.shared.borrow_mut();
+        watches.iter().for_each(|watch| _ = shared.recipients.remove(watch));
+        if has_watch_connection {
+            shared.sessions.notify(Input::ClientClosed { connection: watch_connection(call) });
+        }
     }
 
     fn end(&mut self, call: CallId, result: Result<(), Error>) {
@@ -244,7 +253,7 @@ impl Calls {
     }
 
     pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
-        if connection != DIRECT_CONNECTION {
+        if is_of_session(connection) {
             return self.shared.borrow_mut().sessions.receive(now, connection, response);
         }
         let RequestKey::Tag(tag) = response.key() else { return };

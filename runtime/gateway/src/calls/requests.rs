@@ -8,7 +8,7 @@ use super::{
 use crate::{
     error::{self, Error},
     ids::RequestId,
-    sessions::StoreRequest,
+    sessions::{DIRECT_CONNECTION, StoreRequest, watch_connection},
     status::MemberStatus,
 };
 use bytes::Bytes;
@@ -118,10 +118,10 @@ impl Call {
 
     /// Sends a request to the node without a session, and waits for the response. `request` builds it from a tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
-        match self
-            .completion(self.start_request(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))
-            .await
-        {
+        let send = |shared: &mut Shared, id: RequestId| {
+            shared.sessions.send(DIRECT_CONNECTION, request(id.0).by(self.caller.clone()));
+        };
+        match self.completion(self.start_request(send)).await {
             Completion::Node(response) => Ok(response),
             _ => Err(error::UNEXPECTED_REPLY),
         }
@@ -137,22 +137,26 @@ impl Call {
     /// until [`Call::add_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.start_request(|shared, id| {
-            shared
-                .sessions
-                .send(ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone()));
+            let request = ClientRequest::new(id.0, Body::Watch { from, credit, payload }).by(self.caller.clone());
+            shared.sessions.send(watch_connection(self.id), request);
         });
-        self.inbox.borrow_mut().watches.insert(watch);
+        let inbox = &mut *self.inbox.borrow_mut();
+        inbox.watches.insert(watch);
+        inbox.has_watch_connection = true;
         watch
     }
 
     /// Lets the member send `credit` more bytes of a watch's events, and asks for the progress of that watch.
     pub fn add_credit(&self, watch: RequestId, credit: u32) {
-        self.shared.borrow_mut().sessions.send(ClientRequest::new(watch.0, Body::WatchCredit { credit }));
+        let request = ClientRequest::new(watch.0, Body::WatchCredit { credit });
+        self.shared.borrow_mut().sessions.send(watch_connection(self.id), request);
     }
 
     pub fn unwatch(&self, watch: RequestId) {
         if self.inbox.borrow_mut().watches.remove(&watch) {
-            self.shared.borrow_mut().unwatch(watch);
+            let shared = &mut *self.shared.borrow_mut();
+            shared.recipients.remove(&watch);
+            shared.sessions.send(watch_connection(self.id), ClientRequest::new(watch.0, Body::Unwatch));
         }
     }
 

@@ -6,14 +6,10 @@ use crate::{
     limits::{Limits, ReachedLimits},
     sessions::Sessions,
     status::MemberStatus,
+    transport::ReplyPart,
     version::Version,
 };
-use bytes::Bytes;
-use iosdb_core::{
-    Span, Time,
-    client::Outcome,
-    message::{Body, ClientRequest},
-};
+use iosdb_core::{Span, Time, client::Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often to check that the member has a leader, while a call depends on that.
@@ -22,7 +18,7 @@ pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
 /// An output that the calls pass to the gateway.
 #[derive(Debug)]
 pub(crate) enum CallOutput {
-    Message(CallId, Bytes),
+    Message(CallId, ReplyPart),
     End(CallId, Result<(), Error>),
     CheckReadiness(RequestId),
     /// The outcome of a store request that was executed for the driver.
@@ -73,10 +69,5 @@ impl Shared {
         self.last_request.0 += 1;
         self.recipients.insert(self.last_request, recipient);
         self.last_request
-    }
-
-    pub fn unwatch(&mut self, watch: RequestId) {
-        self.recipients.remove(&watch);
-        self.sessions.send(ClientRequest::new(watch.0, Body::Unwatch));
     }
 }

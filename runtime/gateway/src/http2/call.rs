@@ -5,7 +5,7 @@ use crate::{
     error::{self, Code, Error},
     grpc::{self, PREFIX_LENGTH},
     shared_replies::SharedReplies,
-    transport::{Event, MESSAGE_MAX},
+    transport::{Event, MESSAGE_MAX, ReplyPart},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use h2::{RecvStream, SendStream, server::SendResponse};
@@ -202,9 +202,13 @@ impl Stream {
         }
     }
 
-    /// Queues a message of the reply.
-    pub fn queue(&mut self, message: Bytes, shared: &mut SharedReplies) {
-        let prefix = grpc::prefix(&message);
+    /// Queues the next part of the reply.
+    pub fn queue(&mut self, part: ReplyPart, shared: &mut SharedReplies) {
+        let (prefix, message) = match part {
+            ReplyPart::Whole(message) => (grpc::prefix(message.len()), message),
+            ReplyPart::Head(head, length) => (grpc::prefix(length), head),
+            ReplyPart::Items(part) | ReplyPart::Tail(part) => return self.unsent_parts.push_back(part),
+        };
         if message.len() <= COALESCE_MAX {
             self.unsent_parts.push_back(Bytes::from([&prefix, &message[..]].concat()));
         } else {

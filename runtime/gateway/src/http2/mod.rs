@@ -21,7 +21,7 @@ use crate::{
     error::Error,
     json,
     shared_replies::SharedReplies,
-    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, RESET_STREAM_DURATION},
+    transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, RESET_STREAM_DURATION, ReplyPart},
 };
 use bytes::Bytes;
 use h2::{
@@ -37,8 +37,10 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Maximum number of concurrent streams on one connection. Clients queue further calls.
-const STREAMS_MAX: u32 = 2048;
+/// Maximum number of concurrent streams on one connection: as many as a member has calls. Clients queue further calls.
+const STREAMS_MAX: u32 = 1 << 16;
+/// Maximum number of streams that a client resets before they are accepted. More are an attack (CVE-2023-44487).
+const EARLY_RESETS_MAX: usize = 2048;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
 const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
@@ -83,7 +85,7 @@ impl Http2Connection {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
-            .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+            .max_pending_accept_reset_streams(EARLY_RESETS_MAX)
             .reset_stream_duration(RESET_STREAM_DURATION)
             .max_header_list_size(HEADER_BYTES_MAX)
             .initial_window_size(STREAM_WINDOW)
@@ -229,11 +231,11 @@ impl Protocol for Http2Connection {
         should_retire
     }
 
-    fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies) {
+    fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies) {
         if let Some(call) = self.calls.get_mut(&stream) {
-            call.queue(message, shared);
+            call.queue(part, shared);
         } else if let Some(plain) = self.plain.get_mut(&stream) {
-            plain.exchange.send(message);
+            plain.exchange.send(part);
         }
     }
 

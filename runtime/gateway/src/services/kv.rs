@@ -1,8 +1,8 @@
 //! The service `KV`: reads, writes, transactions and compaction.
 
 use super::{
-    OperationResult, key_value, keys, only_result,
-    ranges::{self, ReadStrategy},
+    OperationResult, key_value, keys, large_writes, only_result,
+    ranges::{self, PartialRange, ReadStrategy},
     request, results, transactions,
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     error::{self, Error},
     messages::etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-        RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+        RangeRequest, TxnRequest, TxnResponse,
     },
 };
 use bytes::Bytes;
@@ -20,12 +20,27 @@ use iosdb_store::{Operation, Put, PutLease};
 /// `etcdctl endpoint health` reads this key, so reads of it are treated as urgent. The key need not exist.
 const HEALTH_KEY: &[u8] = b"health";
 
-pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Error> {
+pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
-    ReadStrategy::with_fallback(async |strategy| read_range(call, &request, strategy).await).await
+    let read = async |strategy| read_first_page(call, &request, strategy).await;
+    let (revision, partial) = ReadStrategy::with_fallback(read).await?;
+    partial.reply(call, &request, revision).await
 }
 
-async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy) -> Result<RangeResponse, Error> {
+pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
+    ranges::check(&request)?;
+    if !ranges::can_stream(&request) {
+        return Err(error::NOT_STREAMED);
+    }
+    let (revision, partial) = read_first_page(call, &request, ReadStrategy::Paged).await?;
+    partial.reply_in_chunks(call, &request, revision).await
+}
+
+async fn read_first_page(
+    call: &Call,
+    request: &RangeRequest,
+    strategy: ReadStrategy,
+) -> Result<(Revision, PartialRange), Error> {
     let mut operations = Vec::new();
     ranges::encode_operations(request, strategy, &mut operations);
     let (mode, payload) = (ranges::read_mode(request.serializable), operations.into());
@@ -33,11 +48,7 @@ async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy)
         HEALTH_KEY => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,
     };
-    let mut partial = ranges::decode_results(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
-    if !partial.is_complete() {
-        partial.read_remaining(call, request, revision).await?;
-    }
-    Ok(RangeResponse { header: call.header(revision), ..partial.finish(request) })
+    Ok((revision, ranges::decode_results(request, strategy, &reply, &mut results(&reply)?.into_iter())?))
 }
 
 pub(super) fn check_put(request: &PutRequest) -> Result<(), Error> {
@@ -89,32 +100,44 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
         return Err(error::EMPTY_KEY);
     }
     let (revision, reply) = call.execute(ExecutionMode::Write, request(delete_operation(&delete))).await?;
-    Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &only_result(&reply)?)? })
-}
-
-pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
-    let has_overlap = transactions::check(&transaction)?;
-    let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
-    if transactions::has_writes(&transaction) {
-        execute(ReadStrategy::SingleRequest).await
-    } else {
-        ReadStrategy::with_fallback(execute).await
+    match only_result(&reply) {
+        Err(error) if error == error::REQUEST_TOO_LARGE && delete.prev_kv => {
+            Box::pin(large_writes::delete(call, delete)).await
+        }
+        result => Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &result?)? }),
     }
 }
 
-async fn execute_transaction(
+pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
+    let has_overlap = transactions::check(&transaction, call.limits().transaction_operations_max)?;
+    let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
+    let (revision, mut response) = if transactions::has_writes(&transaction) {
+        match execute(ReadStrategy::SingleRequest).await {
+            // The refused transaction has changed nothing.
+            Err(error) if error == error::REQUEST_TOO_LARGE => {
+                Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await?
+            }
+            result => result?,
+        }
+    } else {
+        ReadStrategy::with_fallback(execute).await?
+    };
+    transactions::add_headers(&mut response, revision);
+    Ok(TxnResponse { header: call.header(revision), ..response })
+}
+
+/// Returns the revision after the transaction, and the response without headers.
+pub(super) async fn execute_transaction(
     call: &Call,
     transaction: &TxnRequest,
     has_overlap: bool,
     strategy: ReadStrategy,
-) -> Result<TxnResponse, Error> {
+) -> Result<(Revision, TxnResponse), Error> {
     let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
     let (revision, reply) = call.execute(mode, payload).await?;
     let mut partial = transactions::decode_result(transaction, strategy, &reply, only_result(&reply)?)?;
     partial.read_remaining(call, revision).await?;
-    let mut response = partial.response;
-    transactions::add_headers(&mut response, revision);
-    Ok(TxnResponse { header: call.header(revision), ..response })
+    Ok((revision, partial.response))
 }
 
 /// The revision of the last compaction. Before the first one, it is -1, as in etcd.

@@ -9,6 +9,7 @@ mod leases;
 mod locks;
 mod maintenance;
 mod ranges;
+mod large_writes;
 mod recipes;
 mod transactions;
 mod watches;
@@ -41,7 +42,8 @@ macro_rules! methods {
 }
 
 methods! {
-    "/etcdserverpb.KV/Range" => unary(kv::range),
+    "/etcdserverpb.KV/Range" => long_unary(kv::range),
+    "/etcdserverpb.KV/RangeStream" => long_unary(kv::range_stream),
     "/etcdserverpb.KV/Put" => unary(kv::put),
     "/etcdserverpb.KV/DeleteRange" => unary(kv::delete),
     "/etcdserverpb.KV/Txn" => unary(kv::transaction),
@@ -95,6 +97,14 @@ async fn unary<Q: Message + Default, R: Message>(
     let reply = serve(&call, request).await?;
     call.reply(&reply);
     Ok(())
+}
+
+/// Serves a method with one request, which sends its reply itself.
+async fn long_unary<Q: Message + Default>(
+    call: Call,
+    serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
+) -> Result<(), Error> {
+    serve(&call, decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?).await
 }
 
 /// Serves a method that sends or receives many messages.

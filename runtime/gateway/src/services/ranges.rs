@@ -4,31 +4,36 @@
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
 //! operation.
 //!
+//! A long response in key order is never held in memory. gRPC needs the length of a message first, so the pages are
+//! read twice: once to measure them, and once to send them as fast as the client reads.
+//!
 //! The store can sort only what fits into one reply. So the store sorts ranges whose request has a `limit`, and the
-//! gateway sorts the others. If a range is too large for one reply despite its `limit`, the gateway reads the whole
-//! range, sorts it, and then truncates it.
+//! gateway sorts the others. If a range is too large for the store despite its `limit`, the gateway reads the whole
+//! range, and keeps the first keys in the requested order.
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
     calls::Call,
     error::{self, Error},
+    grpc,
     messages::{
         etcdserverpb::{
-            RangeRequest, RangeResponse,
+            RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
             range_request::{SortOrder, SortTarget},
         },
         mvccpb::KeyValue,
     },
+    transport::ReplyPart,
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Codec as _, Found, Operation, Order, Part, Range, SortBy};
+use prost::Message;
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadStrategy {
-    /// In one request. This is for a transaction that writes, because later pages could not read the state that the
-    /// transaction saw.
+    /// In one request, as a part of a transaction that writes.
     SingleRequest,
     Paged,
     /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result.
@@ -87,6 +92,11 @@ pub(super) fn needs_count(request: &RangeRequest) -> bool {
     !request.count_only && (is_limited || is_filtered(request))
 }
 
+/// Whether `RangeStream` serves the request.
+pub(super) fn can_stream(request: &RangeRequest) -> bool {
+    order(request) == Order::default() && !is_filtered(request)
+}
+
 fn is_filtered(request: &RangeRequest) -> bool {
     [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision]
         != [0; 4]
@@ -105,7 +115,7 @@ fn count_range(request: &RangeRequest) -> Range<'_> {
 }
 
 /// The operation that reads a range, given that earlier pages have yielded `returned` keys.
-fn range(request: &RangeRequest, strategy: ReadStrategy, returned: usize) -> Range<'_> {
+fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range<'_> {
     if request.count_only {
         return count_range(request);
     }
@@ -118,7 +128,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: usize) -> Ran
     let is_sorted_in_gateway = strategy.sorts_in_gateway(request);
     let needs_values = is_sorted_in_gateway && request.sort_target() == SortTarget::Value;
     Range {
-        limit: limit.and_then(|limit| u32::try_from(limit - returned as u64).ok()).unwrap_or(u32::MAX),
+        limit: limit.and_then(|limit| u32::try_from(limit - returned).ok()).unwrap_or(u32::MAX),
         order: if is_sorted_in_gateway { Order::default() } else { order(request) },
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
         modified: revision_bounds(request.min_mod_revision, request.max_mod_revision),
@@ -142,10 +152,34 @@ fn order(request: &RangeRequest) -> Order {
     Order { by, descending: request.sort_order() == SortOrder::Descend }
 }
 
+/// The state that the pages of a range read: a revision, and a number of changes of the next revision.
+#[derive(Clone, Copy)]
+pub(super) struct Snapshot {
+    pub revision: Revision,
+    pub changes: u64,
+}
+
+impl Snapshot {
+    pub fn at(revision: Revision) -> Self {
+        Self { revision, changes: 0 }
+    }
+
+    /// Reads one page. This member has executed the revision, so it needs no other member.
+    async fn read(self, call: &Call, page: Range<'_>) -> Result<Bytes, Error> {
+        // A range that names its own revision sees no change of its transaction.
+        let Self { revision: at, changes } = if page.at == Revision(0) { self } else { Self::at(page.at) };
+        let request = super::request(Operation::Range(Range { at, continuation: Some(changes), ..page }));
+        Ok(call.execute(ExecutionMode::Read(ReadMode::Stale), request).await?.1)
+    }
+}
+
 /// A partial response, and the keys at which reading and counting continue.
+#[derive(Clone)]
 pub(super) struct PartialRange {
-    pub response: RangeResponse,
+    response: RangeResponse,
     strategy: ReadStrategy,
+    /// The number of keys in all pages so far, including those that were taken out of `response`.
+    returned: u64,
     /// The key from which to continue reading.
     next_read_key: Option<Bytes>,
     /// The key from which to continue counting.
@@ -159,8 +193,7 @@ pub(super) fn decode_results<'a>(
     reply: &Bytes,
     results: &mut impl Iterator<Item = OperationResult<'a>>,
 ) -> Result<PartialRange, Error> {
-    let mut partial =
-        PartialRange { response: RangeResponse::default(), strategy, next_read_key: None, next_count_key: None };
+    let mut partial = PartialRange::unread(request, strategy);
     partial.add_page(request, reply, &expect_found(results.next())?);
     if needs_count(request) {
         partial.add_count(reply, &expect_found(results.next())?);
@@ -180,16 +213,49 @@ fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
+/// Reads a whole range in `snapshot`.
+pub(super) async fn read_at(call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<RangeResponse, Error> {
+    let read = async |strategy| PartialRange::unread(request, strategy).read_remaining(call, request, snapshot).await;
+    ReadStrategy::with_fallback(read).await
+}
+
+/// The encoding of a response that has only these pairs.
+fn encode_pairs(kvs: Vec<KeyValue>) -> Bytes {
+    RangeResponse { kvs, ..Default::default() }.encode_to_vec().into()
+}
+
+fn memory_of(pairs: &[KeyValue]) -> usize {
+    pairs.iter().map(|pair| size_of::<KeyValue>() + pair.key.len() + pair.value.len()).sum()
+}
+
 impl PartialRange {
+    fn unread(request: &RangeRequest, strategy: ReadStrategy) -> Self {
+        let first_key = |is_needed: bool| is_needed.then(|| request.key.clone());
+        let next_count_key = first_key(request.count_only || needs_count(request));
+        let (response, next_read_key) = (RangeResponse::default(), first_key(!request.count_only));
+        Self { response, strategy, returned: 0, next_read_key, next_count_key }
+    }
+
     fn add_page(&mut self, request: &RangeRequest, reply: &Bytes, found: &Found<'_>) {
         if request.count_only {
             return self.add_count(reply, found);
         }
         self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
-        let is_full = self.strategy.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
+        self.returned += found.count;
+        let is_full = self.strategy.limit(request).is_some_and(|limit| self.returned >= limit);
         self.next_read_key =
             next_page_key(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
         self.response.more = found.more && self.next_read_key.is_none();
+        if !needs_count(request) {
+            self.response.count = self.returned.cast_signed();
+        }
+        if request.limit > 0 && self.returned > request.limit.cast_unsigned() {
+            self.response.more = true;
+            if !self.strategy.sorts_in_gateway(request) {
+                // The extra key has shown that there are more.
+                self.response.kvs.pop();
+            }
+        }
     }
 
     fn add_count(&mut self, reply: &Bytes, found: &Found<'_>) {
@@ -201,50 +267,162 @@ impl PartialRange {
         self.next_read_key.is_none() && self.next_count_key.is_none()
     }
 
-    /// Reads the remaining pages, at the revision of the first page.
-    pub async fn read_remaining(
-        &mut self,
-        call: &Call,
-        request: &RangeRequest,
-        revision: Revision,
-    ) -> Result<(), Error> {
-        let at = if request.revision > 0 { request.revision } else { revision.0.cast_signed() };
-        let read = async |operation: Range<'_>| {
-            call.execute(read_mode(request.serializable), super::request(Operation::Range(operation))).await
-        };
-        while let Some(key) = self.next_read_key.take() {
-            let rest = RangeRequest { key, revision: at, ..request.clone() };
-            let (_, reply) = read(range(&rest, self.strategy, self.response.kvs.len())).await?;
-            let found = expect_found(Some(only_result(&reply)?))?;
-            call.charge_reply(reply.len() + found.count as usize * size_of::<KeyValue>())?;
-            self.add_page(request, &reply, &found);
-        }
+    /// Adds the next page to the response. Returns false if there is none.
+    async fn read_page(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<bool, Error> {
+        let Some(key) = self.next_read_key.take() else { return Ok(false) };
+        let rest = RangeRequest { key, ..request.clone() };
+        let reply = snapshot.read(call, range(&rest, self.strategy, self.returned)).await?;
+        self.add_page(request, &reply, &expect_found(Some(only_result(&reply)?))?);
+        Ok(true)
+    }
+
+    async fn count_remaining(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<(), Error> {
         while let Some(key) = self.next_count_key.take() {
-            let (_, reply) = read(count_range(&RangeRequest { key, revision: at, ..request.clone() })).await?;
+            let reply = snapshot.read(call, count_range(&RangeRequest { key, ..request.clone() })).await?;
             self.add_count(&reply, &expect_found(Some(only_result(&reply)?))?);
         }
         Ok(())
     }
 
+    /// Reads the remaining pages into memory.
+    pub async fn read_remaining(
+        mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: Snapshot,
+    ) -> Result<RangeResponse, Error> {
+        let (mut charged_pairs, mut charged_bytes) = (0, 0);
+        while self.read_page(call, request, snapshot).await? {
+            if self.drop_beyond_limit(request) {
+                call.release_memory(charged_bytes);
+                (charged_pairs, charged_bytes) = (0, 0);
+            }
+            let bytes = memory_of(&self.response.kvs[charged_pairs..]);
+            (charged_pairs, charged_bytes) = (self.response.kvs.len(), charged_bytes + bytes);
+            call.charge_reply(bytes)?;
+        }
+        self.count_remaining(call, request, snapshot).await?;
+        Ok(self.finish(request))
+    }
+
+    /// If the gateway holds many more pairs than the limit, keeps only the first ones in the requested order. Returns
+    /// whether it has done so.
+    fn drop_beyond_limit(&mut self, request: &RangeRequest) -> bool {
+        let (pairs, limit) = (&mut self.response.kvs, request.limit.max(0) as usize);
+        if limit == 0 || pairs.len() / 2 < limit || truncates_before_sort(request) {
+            return false;
+        }
+        if self.strategy.sorts_in_gateway(request) {
+            sort(order(request), pairs);
+        }
+        pairs.truncate(limit);
+        // The copies release the pages.
+        for pair in pairs {
+            (pair.key, pair.value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
+        }
+        true
+    }
+
     /// The complete response, in the order that the client wants.
     pub fn finish(mut self, request: &RangeRequest) -> RangeResponse {
-        if !request.count_only && !needs_count(request) {
-            self.response.count = self.response.kvs.len() as i64;
-        }
         if truncates_before_sort(request) {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
         if self.strategy.sorts_in_gateway(request) {
             sort(order(request), &mut self.response.kvs);
         }
-        if request.limit > 0 && self.response.kvs.len() as u64 > request.limit.cast_unsigned() {
+        if request.limit > 0 {
             self.response.kvs.truncate(request.limit as usize);
-            self.response.more = true;
         }
         if request.keys_only {
             self.response.kvs.iter_mut().for_each(|pair| pair.value.clear());
         }
         self.response
+    }
+
+    /// Sends the response as one message, with the remaining pages at `revision`.
+    pub async fn reply(self, call: &Call, request: &RangeRequest, revision: Revision) -> Result<(), Error> {
+        let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+        if self.is_complete() {
+            call.reply(&RangeResponse { header, ..self.finish(request) });
+        } else if self.next_read_key.is_some() && order(request) == Order::default() {
+            Box::pin(self.reply_in_parts(call, request, snapshot, header)).await?;
+        } else {
+            call.reply(&RangeResponse { header, ..Box::pin(self.read_remaining(call, request, snapshot)).await? });
+        }
+        Ok(())
+    }
+
+    async fn reply_in_parts(
+        mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: Snapshot,
+        header: Option<ResponseHeader>,
+    ) -> Result<(), Error> {
+        let (mut measured, mut pair_bytes) = (self.clone(), 0);
+        loop {
+            let kvs = std::mem::take(&mut measured.response.kvs);
+            pair_bytes += RangeResponse { kvs, ..Default::default() }.encoded_len();
+            if pair_bytes > grpc::LENGTH_MAX {
+                return Err(Error::reply_too_long(grpc::LENGTH_MAX));
+            }
+            if !measured.read_page(call, request, snapshot).await? {
+                break;
+            }
+        }
+        measured.count_remaining(call, request, snapshot).await?;
+        if pair_bytes == 0 {
+            call.reply(&RangeResponse { header, ..measured.response });
+            return Ok(());
+        }
+        let (head, tail) = (RangeResponse { header, ..Default::default() }, measured.response);
+        let length = head.encoded_len() + pair_bytes + tail.encoded_len();
+        call.reply_part(ReplyPart::Head(head.encode_to_vec().into(), length));
+        let mut sent_bytes = 0;
+        let send = |kvs| {
+            let pairs = encode_pairs(kvs);
+            sent_bytes += pairs.len();
+            call.reply_part(ReplyPart::Items(pairs));
+        };
+        self.send_pages(call, request, snapshot, send).await?;
+        assert_eq!(sent_bytes, pair_bytes, "two reads of one revision have the same result");
+        call.reply_part(ReplyPart::Tail(tail.encode_to_vec().into()));
+        Ok(())
+    }
+
+    /// Sends the response of `RangeStream`: a message for each page, and a last one with all other fields.
+    pub async fn reply_in_chunks(
+        mut self,
+        call: &Call,
+        request: &RangeRequest,
+        revision: Revision,
+    ) -> Result<(), Error> {
+        let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+        let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
+        self.send_pages(call, request, snapshot, |kvs| reply(RangeResponse { kvs, ..Default::default() })).await?;
+        self.count_remaining(call, request, snapshot).await?;
+        reply(RangeResponse { header, ..self.response });
+        Ok(())
+    }
+
+    /// Passes the pairs of each page to `send`. Reads the next page only when the client has room for it.
+    async fn send_pages(
+        &mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: Snapshot,
+        mut send: impl FnMut(Vec<KeyValue>),
+    ) -> Result<(), Error> {
+        loop {
+            if !self.response.kvs.is_empty() {
+                send(std::mem::take(&mut self.response.kvs));
+            }
+            call.wait_for_capacity().await;
+            if !self.read_page(call, request, snapshot).await? {
+                return Ok(());
+            }
+        }
     }
 }
 

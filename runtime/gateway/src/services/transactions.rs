@@ -2,7 +2,7 @@
 
 use super::{
     OperationResult, keys, kv,
-    ranges::{self, PartialRange, ReadStrategy},
+    ranges::{self, PartialRange, ReadStrategy, Snapshot},
 };
 use crate::{
     calls::Call,
@@ -20,15 +20,12 @@ use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
 use std::collections::BTreeSet;
 
-/// Maximum number of compares, and of operations in each branch. This is etcd's default.
-const LIST_MAX: usize = 128;
-
 // ---- Checks.
 
 /// Validates a transaction. Returns whether it might both put and delete the same key. etcd accepts such an overlap in
-/// some cases.
-pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
-    let count = 1 + check_operations(transaction, LIST_MAX)?;
+/// some cases. `list_max` is the maximum number of compares, and of operations in each branch.
+pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, Error> {
+    let count = 1 + check_operations(transaction, list_max)?;
     // The next check compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
@@ -283,8 +280,8 @@ fn decode_branch<'a>(
 impl PartialTxn<'_> {
     /// Reads the remaining pages of long ranges. Only read-only transactions are read in pages.
     pub async fn read_remaining(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
-        for (path, request, mut partial) in std::mem::take(&mut self.ranges) {
-            partial.read_remaining(call, request, revision).await?;
+        for (path, request, partial) in std::mem::take(&mut self.ranges) {
+            let range = Box::pin(partial.read_remaining(call, request, Snapshot::at(revision))).await?;
             let (last, enclosing) = path.split_last().expect("a range has a path");
             let mut transaction = &mut self.response;
             for position in enclosing {
@@ -292,7 +289,7 @@ impl PartialTxn<'_> {
                 let Some(Response::ResponseTxn(inner)) = response else { return Err(error::UNEXPECTED_REPLY) };
                 transaction = inner;
             }
-            transaction.responses[*last].response = Some(Response::ResponseRange(partial.finish(request)));
+            transaction.responses[*last].response = Some(Response::ResponseRange(range));
         }
         Ok(())
     }

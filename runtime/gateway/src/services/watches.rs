@@ -255,8 +255,7 @@ impl WatchStream<'_> {
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
             self.call.record_limit("reply_bytes_max", true);
             let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
-            let cancel_reason =
-                format!("the events of revision {revision} have more than {limit} MiB; watch it without prev_kv");
+            let cancel_reason = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
         if next > watch.next_revision && !watch.parts.is_empty() {

@@ -4,12 +4,13 @@
 //! so the pool grows with the load. When the pool is exhausted, requests are refused. Urgent requests have a session of
 //! their own, so that leases are kept alive and health checks answered under any load.
 //!
-//! Watches and requests about the member itself need no session. They use the [`DIRECT_CONNECTION`].
+//! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Neither do watches: each call
+//! has a [connection](watch_connection) for its watches, so that the node can pause all of them together.
 
 mod session;
 
 use crate::{
-    ids::RequestId,
+    ids::{CallId, RequestId},
     limits::{Limits, ReachedLimits},
 };
 use bytes::Bytes;
@@ -26,6 +27,16 @@ pub(crate) const DIRECT_CONNECTION: ConnectionId = ConnectionId(ConnectionId::FI
 const CONNECTION_IDS_PER_SESSION: u64 = 1 << 40;
 /// The index of the session for urgent requests.
 const URGENT_SESSION: usize = 0;
+
+/// The connection of a call's watches.
+pub(crate) fn watch_connection(call: CallId) -> ConnectionId {
+    ConnectionId(DIRECT_CONNECTION.0 + 1 + call.0 % (CONNECTION_IDS_PER_SESSION - 1))
+}
+
+/// Whether a local connection belongs to a session.
+pub(crate) fn is_of_session(connection: ConnectionId) -> bool {
+    connection.0 >= DIRECT_CONNECTION.0 + CONNECTION_IDS_PER_SESSION
+}
 
 /// A read or write of the store.
 pub(crate) struct StoreRequest {
@@ -64,9 +75,14 @@ impl Sessions {
         }
     }
 
-    /// Sends a request on the [`DIRECT_CONNECTION`], without retries.
-    pub fn send(&mut self, request: ClientRequest) {
-        self.outbox.inputs.push(Input::Client { connection: DIRECT_CONNECTION, request });
+    /// Sends a request on a connection without a session, and without retries.
+    pub fn send(&mut self, connection: ConnectionId, request: ClientRequest) {
+        self.notify(Input::Client { connection, request });
+    }
+
+    /// Passes an input to the node, after all earlier requests.
+    pub fn notify(&mut self, input: Input) {
+        self.outbox.inputs.push(input);
     }
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.

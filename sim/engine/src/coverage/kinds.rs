@@ -83,6 +83,7 @@ kinds! {
     AlarmKind { NoSpace Corrupt };
     StoreOption {
         RangeAtRevision RangeAtNegativeRevision RangeLimit RangeDescending RangeModifiedFilter RangeCreatedFilter
+        RangeContinuation RangeInsideTransaction
         PutKeepsValue PutWithLease PutPrevious DeleteLimit DeletePrevious SequentialWithLease CompareInterval
         NestedTransaction GrantWithId GrantWithoutId ShowLeaseKeys LeasesFrom AlarmRaised AlarmCleared WatchPrevious
         WatchNoPuts WatchNoDeletes WatchStale

@@ -11,6 +11,8 @@ use iosdb_store::{Compare, Keys, List, Operation, OperationReply, Order, Put, Pu
 pub(super) enum StoreOption {
     RangeAtRevision,
     RangeAtNegativeRevision,
+    RangeContinuation,
+    RangeInsideTransaction,
     RangeLimit,
     RangeDescending,
     RangeModifiedFilter,
@@ -94,7 +96,7 @@ impl Coverage {
     }
 
     fn record_range(&mut self, range: Range<'_>) {
-        let Range { keys, at, limit, order: Order { by, descending }, part, modified, created } = range;
+        let Range { keys, at, limit, order: Order { by, descending }, part, modified, created, continuation } = range;
         let plain = Range::new(keys);
         self.record_variant(&keys);
         self.record_variant(&by);
@@ -102,6 +104,8 @@ impl Coverage {
         self.record_options([
             (StoreOption::RangeAtRevision, at != Revision(0)),
             (StoreOption::RangeAtNegativeRevision, at == Range::NEGATIVE_REVISION),
+            (StoreOption::RangeContinuation, continuation.is_some()),
+            (StoreOption::RangeInsideTransaction, continuation.is_some_and(|changes| changes > 0)),
             (StoreOption::RangeLimit, limit != plain.limit),
             (StoreOption::RangeDescending, descending),
             (StoreOption::RangeModifiedFilter, modified != plain.modified),

@@ -9,8 +9,6 @@ use iosdb_store::{
 };
 use std::rc::Rc;
 
-/// The size of a deletion event in bytes, not counting its key.
-const DELETION_BYTES: usize = 53;
 /// The tag that encodes the outcome of an operation without a result.
 const DONE: u8 = 11;
 
@@ -29,7 +27,6 @@ pub(super) struct Execution<'a> {
     may_rewrite: bool,
     reply_bytes: usize,
     visited_keys: usize,
-    deletion_bytes: usize,
 }
 
 impl<'a> Execution<'a> {
@@ -44,7 +41,6 @@ impl<'a> Execution<'a> {
             may_rewrite: false,
             reply_bytes: 0,
             visited_keys: 0,
-            deletion_bytes: 0,
         }
     }
 
@@ -120,7 +116,9 @@ impl<'a> Execution<'a> {
 
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        spend(&mut self.visited_keys, 1, self.model.limits.request_keys).ok_or_else(|| self.model.reach("request_keys"))
+        let limits = self.model.limits;
+        let visits_max = limits.request_keys + limits.key_passes * self.before.entries.0.len();
+        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach("key_passes"))
     }
 
     fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
@@ -168,11 +166,6 @@ impl<'a> Execution<'a> {
             && lease != LeaseId::NONE
         {
             self.lease(lease)?;
-            // When the lease ends, the deletion events of all its keys must fit into one watch message.
-            let other_keys = self.state.entries.attached_to(lease).filter(|entry| entry.key != key);
-            let mut bytes = other_keys.map(|entry| DELETION_BYTES + entry.key.len()).sum();
-            spend(&mut bytes, DELETION_BYTES + key.len(), self.model.limits.deletion_bytes)
-                .ok_or_else(|| self.model.reach("deletion_bytes"))?;
         }
         self.check_no_rewrite(key)?;
         let revision = self.before.revision.next();
@@ -194,8 +187,6 @@ impl<'a> Execution<'a> {
         for entry in deleted {
             self.check_no_rewrite(&entry.key)?;
             self.visit()?;
-            spend(&mut self.deletion_bytes, DELETION_BYTES + entry.key.len(), self.model.limits.deletion_bytes)
-                .ok_or_else(|| self.model.reach("deletion_bytes"))?;
         }
         let mut pairs = Vec::new();
         for entry in deleted {

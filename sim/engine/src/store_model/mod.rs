@@ -15,7 +15,9 @@ pub use random_requests::{RandomRequests, is_random_key, random_key};
 
 use execution::Execution;
 use iosdb_core::{Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
-use iosdb_store::{Event, ExecutionError, Keys, Metadata, Pair, Store, WorkLimits};
+use iosdb_store::{
+    Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
+};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -235,6 +237,13 @@ impl StoreModel {
     /// The reply to a read in `state`, which is the current state or an earlier one.
     pub fn read(&self, state: &State, request: &[u8]) -> Vec<u8> {
         Execution::new(self, state).answer(request).0
+    }
+
+    /// The other valid reply to a continuation of a compacted revision: the member may have freed that history.
+    pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
+        let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
+        let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);
+        (range.continuation.is_some() && range.at < state.oldest).then(|| self.read(state, &request))
     }
 
     fn commit(&mut self, (state, changes): (State, Vec<Change>)) {

@@ -16,7 +16,7 @@ impl Execution<'_> {
     pub fn meets_all(&mut self, compares: List<'_, Compare<'_>>) -> Result<bool, ExecutionError> {
         for compare in compares.items() {
             let mut is_met = None;
-            for (_, entry) in self.visited_keys(compare.keys, self.before.revision) {
+            for (_, entry) in self.visited_keys(compare.keys, self.before.revision, 0) {
                 self.visit()?;
                 is_met = entry.map(|entry| meets(&compare, Some(&entry.value), entry.metadata)).or(is_met);
                 if is_met == Some(false) {
@@ -31,19 +31,24 @@ impl Execution<'_> {
     }
 
     pub fn range(&mut self, range: Range<'_>) -> Outcome {
-        let Range { keys, at, limit, order, part, modified, created } = range;
-        if at == Range::NEGATIVE_REVISION || at != Revision(0) && at < self.state.oldest {
+        let Range { keys, at, limit, order, part, modified, created, continuation } = range;
+        if continuation.is_some() && !self.is_read() {
+            return Err(ExecutionError::Malformed);
+        }
+        if at == Range::NEGATIVE_REVISION || at != Revision(0) && at < self.state.oldest && continuation.is_none() {
             return Err(ExecutionError::Compacted(self.state.oldest));
         }
         if at > self.state.revision {
             return Err(ExecutionError::FutureRevision(self.state.revision));
         }
         // The store knows how many keys it has, so it counts them without a visit and reports no continuation key.
-        if range == (Range { at, limit, part: Part::Count, ..Range::new(Keys::ALL) }) && !self.has_changed_since(at) {
+        if range == (Range { at, limit, continuation, part: Part::Count, ..Range::new(Keys::ALL) })
+            && !self.has_changed_since(at)
+        {
             let (count, limit) = (self.state.entries.within(keys).len(), limit as usize);
             return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
         }
-        let mut visited = self.visited_keys(keys, at);
+        let mut visited = self.visited_keys(keys, at, continuation.unwrap_or(0));
         for (_, entry) in &mut visited {
             entry.take_if(|entry| !(modified.0..=modified.1).contains(&entry.metadata.modified));
             entry.take_if(|entry| !(created.0..=created.1).contains(&entry.metadata.created));
@@ -59,14 +64,16 @@ impl Execution<'_> {
     /// request gets a partial page, and a write request that contains the range fails.
     fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
         let limits = self.model.limits;
-        let keys_max = if part == Part::Count { limits.request_keys } else { limits.range_keys };
+        let (name, page_keys) =
+            if part == Part::Count { ("request_keys", limits.request_keys) } else { ("range_keys", limits.range_keys) };
+        let keys_max = if self.is_read() { page_keys } else { usize::MAX };
         let (mut count, mut pairs) = (0, Vec::new());
         for (position, (key, entry)) in visited.iter().enumerate() {
             if entry.is_some() && count == limit {
                 return Ok(found_outcome(1, count, &pairs, Some(key)));
             }
-            if position == limits.range_keys && part != Part::Count {
-                self.model.reach("range_keys");
+            if position == keys_max {
+                self.model.reach(name);
             }
             let has_room = position < keys_max
                 && self.visit().is_ok()
@@ -81,8 +88,14 @@ impl Execution<'_> {
     }
 
     fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
-        visited.iter().try_for_each(|_| self.visit())?;
-        let mut found: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
+        let mut found: Vec<&Entry> = Vec::new();
+        for (_, entry) in visited {
+            self.visit()?;
+            if self.is_read() && found.len() == self.model.limits.request_keys {
+                return Err(self.model.reach("request_keys"));
+            }
+            found.extend(entry.as_deref());
+        }
         found.sort_by(|one, other| {
             let ordering = match order.by {
                 SortBy::Key => one.key.cmp(&other.key),
@@ -106,9 +119,18 @@ impl Execution<'_> {
         }
     }
 
-    /// A read of the current state sees the changes of its own request. A read at a revision never does.
-    fn entries_at(&self, at: Revision) -> &Entries {
-        if at == Revision(0) { &self.state.entries } else { self.model.copy_at(at).1 }
+    /// A read of the current state sees the changes of its own request. A read at a revision never does, but
+    /// a continuation sees the first `changes` changes of the next revision.
+    fn entries_at(&self, at: Revision, changes: u64) -> Entries {
+        if at == Revision(0) {
+            return self.state.entries.clone();
+        }
+        let mut entries = self.model.copy_at(at).1.clone();
+        let next = self.model.changes_in(at.next(), at.next().min(self.state.revision).next());
+        for change in next.iter().take(changes as usize) {
+            entries.replace(&change.after.key, (!change.deleted).then(|| change.after.clone()));
+        }
+        entries
     }
 
     fn has_changed_since(&self, at: Revision) -> bool {
@@ -117,12 +139,12 @@ impl Execution<'_> {
 
     /// The keys within `keys` that count against the work limits of a read: those that exist now and, for a read of an
     /// earlier state, also those in the history. So the result includes every such key that existed at `at`.
-    fn visited_keys(&self, keys: Keys<'_>, at: Revision) -> Vec<VisitedKey> {
-        let entries = self.entries_at(at);
+    fn visited_keys(&self, keys: Keys<'_>, at: Revision, changes: u64) -> Vec<VisitedKey> {
+        let entries = self.entries_at(at, changes);
         let existing = entries.within(keys).iter().chain(self.state.entries.within(keys));
         let mut visited: BTreeSet<&[u8]> = existing.map(|entry| &entry.key[..]).collect();
         if self.has_changed_since(at) {
-            let changes = self.model.changes_in(self.state.oldest, self.state.revision.next()).iter();
+            let changes = self.model.changes_in(self.state.oldest.min(at.next()), self.state.revision.next()).iter();
             let changed = changes.chain(&self.changes).map(|change| &change.after.key[..]);
             visited.extend(changed.filter(|key| keys.contains(key)));
         }

@@ -146,8 +146,12 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.oldest())
         }
 
-        fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
-            delegate!(self, service => service.changes_after(revision, visit));
+        fn oldest_in_memory(&self) -> Revision {
+            delegate!(self, service => service.oldest_in_memory())
+        }
+
+        fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+            delegate!(self, service => service.scan_changes(from, visit))
         }
 
         fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {

@@ -213,8 +213,11 @@ impl World {
             }
             ClientResponse::Read { tag, revision, payload } => {
                 let Some(request) = check.reads.get(&(id, connection, *tag)) else { return Ok(()) };
-                let agrees =
-                    |state: &State| state.revision == *revision && check.model.read(state, request) == *payload;
+                let is_valid_reply = |state: &State| {
+                    check.model.read(state, request) == *payload
+                        || check.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
+                };
+                let agrees = |state: &State| state.revision == *revision && is_valid_reply(state);
                 if !check.states_during(applied_range).any(agrees) {
                     let state = check.states_during(applied_range).last().expect("a member has a state");
                     let expected = check.model.read(state, request);

@@ -26,7 +26,7 @@ use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// The failure text for a stream that has ended normally, or for a call whose `Timeout::After` has expired.
-const CALL_ENDED: &str = "the call has ended";
+pub(super) const CALL_ENDED: &str = "the call has ended";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const CORRUPT: &str = "etcdserver: corrupt cluster";

@@ -8,28 +8,29 @@
 //!   in order.
 
 use super::{
-    calls::{Context, Failure, Method, TOO_LARGE, Verdict, brief},
+    calls::{CALL_ENDED, Context, Failure, Method, TOO_LARGE, Verdict, brief},
     ensure,
     model::{Execution, entry_of},
     unusual::{check_rejected, make_unusual},
 };
 use crate::{
     coverage::{Mark, sometimes},
+    outcome::Counter,
     subject::Random,
     world::World,
 };
 use bytes::Bytes;
 use iosdb_gateway::messages::{
     etcdserverpb::{
-        CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-        ResponseHeader, TxnRequest,
+        CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
+        RangeStreamResponse, RequestOp, ResponseHeader, TxnRequest,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
         response_op::Response,
     },
     mvccpb::event::EventType,
 };
-use std::rc::Rc;
+use std::{cell::RefCell, rc::Rc};
 
 /// The number of keys that random calls write.
 const KEY_COUNT: u64 = 5;
@@ -217,8 +218,36 @@ impl World {
         let is_write = matches!(request, Request::RequestPut(_) | Request::RequestDeleteRange(_));
         match random.one_in(if is_write { 10 } else { 3 }).then(|| make_unusual(&mut request, random)).flatten() {
             Some(text) => self.send_kv(client, &request, Method::unary, move |_, _, reply| check_rejected(text, reply)),
-            None => self.call_kv_method(client, request, Method::unary, |_, _| {}),
+            None => match request {
+                Request::RequestRange(range) if random.one_in(4) => self.call_range_stream(client, range),
+                request => self.call_kv_method(client, request, Method::unary, |_, _| {}),
+            },
         }
+    }
+
+    /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last one has more than pairs.
+    fn call_range_stream(&mut self, client: u8, range: RangeRequest) {
+        let RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, .. } = range;
+        let range =
+            RangeRequest { key, range_end, limit, revision, serializable, keys_only, count_only, ..Default::default() };
+        let (request, pairs) = (Request::RequestRange(range.clone()), RefCell::new(Some(Vec::new())));
+        let check = move |world: &mut World, context: &Context, reply: Result<RangeStreamResponse, Failure>| {
+            let mut chunk = match reply {
+                Ok(reply) => reply.range_response.ok_or("a chunk is empty")?,
+                Err(Failure::Unknown(text)) if text == CALL_ENDED && pairs.borrow().is_none() => return Ok(()),
+                Err(failure) => return world.check_kv_failure(context, &request, &failure),
+            };
+            let mut kvs = pairs.take().ok_or("a chunk follows the last one")?;
+            kvs.append(&mut chunk.kvs);
+            let Some(header) = chunk.header.take() else {
+                pairs.replace(Some(kvs));
+                ensure!(chunk == RangeResponse::default(), "a chunk before the last has {}", brief(&chunk));
+                return Ok(());
+            };
+            let response = Response::ResponseRange(RangeResponse { kvs, ..chunk });
+            world.check_kv_reply(context, &request, header.revision, &response)
+        };
+        self.call(client, Method::stream("/etcdserverpb.KV/RangeStream"), &[range], check);
     }
 
     /// Sends `request` to the matching `KV` method, and checks the reply. Then passes the revision and the reply, or
@@ -324,14 +353,18 @@ impl World {
     /// An error carries no revision, so the check accepts an error whose cause existed at any time during the call.
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
-        let read_revision = |requested| if requested > 0 { requested } else { oldest_allowed };
+        // A range of the current state survives a compaction, but not a snapshot that replaces the member's history.
+        let has_installed = self.outcome.counters.get(Counter::Installs) > 0;
+        let read_revision = |requested| match requested {
+            1.. => requested,
+            _ if has_installed => oldest_allowed,
+            _ => i64::MAX,
+        };
         let is_too_large = matches!(failure, Failure::Refused(text) if text == TOO_LARGE);
         ensure!(!is_too_large || !matches!(request, Request::RequestRange(_)), "a range is not read in pages");
         for leaf in leaves(request) {
             match leaf {
                 Request::RequestRange(_) if failure.is(REPLY_TOO_LONG) && self.limits_etcd_replies() => return Ok(()),
-                // Even a read of the current revision can hit a compaction: the gateway reads a range in pages, all at
-                // the revision of the first page.
                 Request::RequestRange(range)
                     if failure.is(COMPACTED) && read_revision(range.revision) < self.etcd.compacted =>
                 {
