@@ -210,7 +210,14 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
 /// An empty store with this member's quota.
 pub fn empty_store(file: &ClusterFile) -> Store {
     let quota_bytes = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
-    Store::new(Limits { quota_bytes, ..Limits::default() })
+    let (item_bytes, request_bytes_max) = (file.limits.request_bytes, file.limits.message_bytes());
+    Store::new(Limits {
+        key_bytes_max: item_bytes,
+        value_bytes_max: item_bytes,
+        request_bytes_max,
+        quota_bytes,
+        ..Limits::default()
+    })
 }
 
 fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {

@@ -277,7 +277,7 @@ fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metri
     let announced = config.options.addresses.values().flat_map(Addresses::iter);
     let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
     let scheme = if tls.is_some() { "https" } else { "http" };
-    let gateway = Gateway::new(scheme, Limits { reply_bytes_max: limits.reply_max(), ..Limits::default() }, seed);
+    let gateway = Gateway::new(scheme, limits.of_gateway(), seed);
     let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
     let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
     Clients::new(limits, gateway, router, metrics)

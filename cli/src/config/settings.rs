@@ -126,6 +126,12 @@ settings! {
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"") => file.limits.memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
+    /// The largest value that an etcd client may write, like etcd's `--max-request-bytes`. A whole request may have
+    /// 512 KiB more. Set it on all members.
+    max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
+        => file.limits.request_bytes;
+    /// The most compares in a transaction of etcd, and the most operations in each branch, like etcd's `--max-txn-ops`.
+    max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
     /// them. Deletions, leases and reads go on. The default is a quarter of the memory that the process may use.
     max_state_bytes: size().optional() => file.max_state_bytes;

@@ -378,13 +378,20 @@ pub(super) struct Writer<'a> {
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
+    /// The next item fits, however long it is.
+    has_room_for_any_item: bool,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Vec<u8>, bytes_left: usize, visits_left: usize) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self { out, start, bytes_left, visits_left }
+        Self { out, start, bytes_left, visits_left, has_room_for_any_item: false }
+    }
+
+    /// Lets the first item exceed the size limit, so that every entry that was written can be read.
+    pub fn with_room_for_one_item(self) -> Self {
+        Self { has_room_for_any_item: true, ..self }
     }
 
     /// Discards the reply so far, and writes the reason for a refusal instead.
@@ -396,6 +403,7 @@ impl<'a> Writer<'a> {
 
     /// Charges bytes against the size limit of the reply.
     pub fn reserve_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+        let bytes = if core::mem::take(&mut self.has_room_for_any_item) { bytes.min(self.bytes_left) } else { bytes };
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
@@ -471,6 +479,7 @@ impl<'a> Writer<'a> {
             let start = writer.out.len();
             leases.by_ref().take(count_max).for_each(|lease| lease.encode(writer.out));
             writer.bytes_left -= writer.out.len() - start;
+            writer.has_room_for_any_item &= writer.out.len() == start;
         });
         self.out[more_offset] = u8::from(leases.next().is_some());
     }

@@ -2,9 +2,10 @@
 
 use crate::{
     browsers::AllowedHosts,
-    exchange::{BODY_MAX, MONITORING_BODY_MAX},
+    exchange::MONITORING_BODY_MAX,
     http1::Http1Connection,
     http2::Http2Connection,
+    limits::Limits,
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
@@ -38,6 +39,7 @@ pub(crate) struct Connection {
     opened_at: Option<Time>,
     allowed_hosts: Rc<AllowedHosts>,
     output_bytes_max: usize,
+    message_bytes_max: usize,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
     has_input_ended: bool,
@@ -45,14 +47,15 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub fn new(allowed_hosts: Rc<AllowedHosts>, output_bytes_max: usize) -> Self {
+    pub fn new(allowed_hosts: Rc<AllowedHosts>, limits: &Limits) -> Self {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
             memory: 0,
             opened_at: None,
             allowed_hosts,
-            output_bytes_max,
+            output_bytes_max: limits.output_bytes_max,
+            message_bytes_max: limits.message_bytes_max,
             first_bytes: BytesMut::new(),
             has_input_ended: false,
             protocol: None,
@@ -109,9 +112,11 @@ impl Connection {
         if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }
-        let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { BODY_MAX };
+        // In JSON, a message is at least a third larger.
+        let message_max = self.message_bytes_max;
+        let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { message_max / 2 * 3 };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
+            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max, message_max))
         } else {
             Box::new(Http1Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
         };

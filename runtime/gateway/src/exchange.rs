@@ -18,8 +18,6 @@ use iosdb_core::service::Access;
 use serde_json::json;
 use std::collections::VecDeque;
 
-/// Largest body of a request. In JSON, a message can be a third larger than [`crate::transport::MESSAGE_MAX`].
-pub(crate) const BODY_MAX: usize = 3 << 20;
 /// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
 /// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;

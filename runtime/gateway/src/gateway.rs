@@ -120,7 +120,7 @@ impl Gateway {
 
     /// Adds a new connection. Its id must not have been used before.
     pub fn connect(&mut self, connection: ConnectionId) {
-        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone(), self.limits.output_bytes_max));
+        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone(), &self.limits));
         self.active_connections.insert(connection);
     }
 

@@ -1,6 +1,6 @@
 //! The limits of a gateway.
 
-use crate::transport::OUTPUT_MAX;
+use crate::transport::{MESSAGE_MAX, OUTPUT_MAX};
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
@@ -14,6 +14,10 @@ pub struct Limits {
     pub reply_bytes_max: usize,
     /// Maximum number of compares in a transaction, and of operations in each branch: etcd's `--max-txn-ops`.
     pub transaction_operations_max: usize,
+    /// Maximum bytes of one message from a client.
+    pub message_bytes_max: usize,
+    /// While all calls together hold more bytes than this, large requests are refused.
+    pub request_memory_max: usize,
     /// A stream pauses while its client has more than this many bytes of unread replies. The watches of a stream pause
     /// once as many bytes of their events wait besides.
     pub unread_bytes_max: usize,
@@ -44,11 +48,13 @@ impl Default for Limits {
             calls_max: 1 << 16,
             reply_bytes_max: 128 << 20,
             transaction_operations_max: 128,
+            message_bytes_max: MESSAGE_MAX,
+            request_memory_max: 512 << 20,
             unread_bytes_max: 1 << 20,
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
             progress_interval: Span::secs(5),
-            inbox_bytes_max: 8 << 20,
+            inbox_bytes_max: 16 << 20,
             output_bytes_max: OUTPUT_MAX,
             session_requests_max: 64,
             sessions_max: 1024,

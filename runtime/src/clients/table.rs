@@ -27,7 +27,7 @@ use iosdb_core::{
     ConnectionId, Span, Time,
     message::{Refusals, Utilization},
 };
-use iosdb_gateway::{Gateway, Scope};
+use iosdb_gateway::{Gateway, Limits, Scope};
 use iosdb_net::{LogLimiter, Slab};
 use std::{
     cmp::Reverse,
@@ -73,11 +73,21 @@ pub struct ClientLimits {
     pub memory: usize,
     /// A native connection with no request or response for this long is closed; zero means never.
     pub idle: Span,
+    /// Maximum bytes of a value: etcd's `--max-request-bytes`. The store has its own copy of this limit.
+    pub request_bytes: usize,
+    /// Maximum number of compares in a transaction of etcd, and of operations in each branch.
+    pub transaction_operations: usize,
 }
 
 impl Default for ClientLimits {
     fn default() -> Self {
-        Self { connections: 16_384, memory: 1 << 30, idle: Span::secs(3600) }
+        Self {
+            connections: 16_384,
+            memory: 1 << 30,
+            idle: Span::secs(3600),
+            request_bytes: 3 << 19,
+            transaction_operations: 128,
+        }
     }
 }
 
@@ -95,9 +105,19 @@ impl ClientLimits {
         (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
     }
 
-    /// Maximum size of a reply that the gateway builds in memory, in bytes.
-    pub(crate) fn reply_max(&self) -> usize {
-        (self.memory / 4).min(1 << 30)
+    /// Maximum bytes of a whole request. As in etcd, it has half a MiB for keys and encoding.
+    pub fn message_bytes(&self) -> usize {
+        self.request_bytes + (512 << 10)
+    }
+
+    pub(crate) fn of_gateway(&self) -> Limits {
+        Limits {
+            reply_bytes_max: (self.memory / 4).min(1 << 30),
+            request_memory_max: self.memory / 2,
+            message_bytes_max: self.message_bytes(),
+            transaction_operations_max: self.transaction_operations,
+            ..Limits::default()
+        }
     }
 }
 

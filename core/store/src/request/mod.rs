@@ -17,9 +17,9 @@ use bytes::Bytes;
 use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
-/// Maximum number of operations in one request, including those nested in [`Operation::If`]. Etcd's limit is
-/// configurable, and 128 by default.
-pub const OPERATIONS_MAX: usize = 1024;
+/// Maximum number of operations in one request, including those nested in [`Operation::If`]. The limit for etcd
+/// clients is a setting, which is 128 for each list by default.
+pub const OPERATIONS_MAX: usize = 1 << 15;
 /// The highest revision that [`Operation::RaiseRevision`] accepts. A store can never use up the revisions that remain
 /// above it.
 pub const RAISED_REVISION_MAX: Revision = Revision(1 << 62);

@@ -41,7 +41,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub struct Limits {
     /// The maximum length of a key, or of a bound of a key interval.
     pub key_bytes_max: usize,
-    /// The maximum length of a value. A value over [`REPLY_MAX`](crate::REPLY_MAX) could be written but not read.
+    /// The maximum length of a value.
     pub value_bytes_max: usize,
     /// The maximum length of an encoded request with all its operations.
     pub request_bytes_max: usize,
@@ -53,11 +53,11 @@ pub struct Limits {
     pub compacted_bytes_max: u64,
 }
 
-/// By default, values and requests may be as large as in etcd.
+/// By default, keys, values and requests may be as large as in etcd.
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            key_bytes_max: 4 << 10,
+            key_bytes_max: 3 << 19,
             value_bytes_max: 3 << 19,
             request_bytes_max: 2 << 20,
             quota_bytes: u64::MAX,
@@ -279,7 +279,7 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = self.writer(reply);
+        let mut writer = self.writer(reply).with_room_for_one_item();
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }

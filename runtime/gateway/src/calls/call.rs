@@ -5,7 +5,7 @@ use super::{
     state::{CallOutput, Shared},
 };
 use crate::{
-    error::Error,
+    error::{self, Error},
     ids::CallId,
     limits::Limits,
     messages::etcdserverpb::ResponseHeader,
@@ -17,6 +17,9 @@ use bytes::Bytes;
 use iosdb_core::{Caller, Revision, Span, Time};
 use prost::Message;
 use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
+
+/// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
+const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
@@ -74,6 +77,18 @@ impl Call {
                 _ => {}
             }
         }
+    }
+
+    /// Waits for the only message of a unary call, and counts it toward the call's memory until the call ends.
+    pub async fn request(&self) -> Result<Bytes, Error> {
+        let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
+        if request.len() > SMALL_REQUEST_BYTES {
+            if self.inbox.borrow().memory.total() > self.limits().request_memory_max {
+                return Err(error::TOO_MANY_REQUESTS);
+            }
+            self.charge_memory(request.len());
+        }
+        Ok(request)
     }
 
     /// The next event, or [`CallEvent::Timeout`] at `deadline`.

@@ -63,6 +63,11 @@ pub(super) struct Memory {
 }
 
 impl Memory {
+    /// Bytes buffered by all calls.
+    pub fn total(&self) -> usize {
+        self.total.get()
+    }
+
     pub fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.total.set(self.total.get() + bytes);

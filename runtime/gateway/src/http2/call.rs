@@ -5,7 +5,7 @@ use crate::{
     error::{self, Code, Error},
     grpc::{self, PREFIX_LENGTH},
     shared_replies::SharedReplies,
-    transport::{Event, MESSAGE_MAX, ReplyPart},
+    transport::{Event, ReplyPart},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use h2::{RecvStream, SendStream, server::SendResponse};
@@ -38,6 +38,7 @@ pub(super) struct Stream {
     buffer: BytesMut,
     /// The client's messages may be compressed with gzip.
     uses_gzip: bool,
+    message_max: usize,
     has_received_message: bool,
     responder: SendResponse<Bytes>,
     /// `None` until the first message of the reply.
@@ -53,6 +54,7 @@ impl Stream {
         stream: u32,
         request: Request<RecvStream>,
         responder: SendResponse<Bytes>,
+        message_max: usize,
         events: &mut Vec<Event>,
     ) -> Self {
         let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
@@ -70,6 +72,7 @@ impl Stream {
             body: end.is_none().then(|| request.into_body()),
             buffer: BytesMut::new(),
             uses_gzip,
+            message_max,
             has_received_message: false,
             responder,
             reply: None,
@@ -115,15 +118,17 @@ impl Stream {
     /// Whether a message waits for [`Stream::decompress`].
     pub fn has_compressed(&self) -> bool {
         grpc::is_compressed(&self.buffer)
-            && message_length(&self.buffer).is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
+            && self
+                .message_length(&self.buffer)
+                .is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
     }
 
     /// Decompresses and delivers the waiting message, and delivers the uncompressed messages after it. Returns the cost
     /// of this work, measured in bytes.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
-        let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
+        let length = self.message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut decompressed) = (self.buffer.split_to(length), Vec::new());
-        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], MESSAGE_MAX, &mut decompressed);
+        let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
         let cost = GZIP_SETUP_COST + length + decompressed.len();
         let result = result.and_then(|()| {
             self.has_received_message = true;
@@ -171,12 +176,17 @@ impl Stream {
         Ok(())
     }
 
+    /// The length of the first message with its prefix; `None` until the prefix is complete.
+    fn message_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
+        grpc::message_length(data, self.message_max)
+    }
+
     /// The length of the first message with its prefix, if it is complete and not compressed.
     fn uncompressed_message_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
         if grpc::is_compressed(data) && !self.uses_gzip {
             return Err(error::UNEXPECTED_COMPRESSION);
         }
-        Ok(message_length(data)?.filter(|length| *length <= data.len() && !grpc::is_compressed(data)))
+        Ok(self.message_length(data)?.filter(|length| *length <= data.len() && !grpc::is_compressed(data)))
     }
 
     fn deliver(&mut self, stream: u32, mut message: Bytes, events: &mut Vec<Event>) {
@@ -272,9 +282,4 @@ fn response_head() -> Response<()> {
     let mut response = Response::new(());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response
-}
-
-/// The length of the first message with its prefix; `None` until the prefix is complete.
-fn message_length(data: &[u8]) -> Result<Option<usize>, Error> {
-    grpc::message_length(data, MESSAGE_MAX)
 }

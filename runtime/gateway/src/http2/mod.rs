@@ -65,6 +65,7 @@ pub(crate) struct Http2Connection {
     phase: ConnectionPhase,
     allowed_hosts: Rc<AllowedHosts>,
     body_max: usize,
+    message_max: usize,
     calls: BTreeMap<u32, call::Stream>,
     /// The streams whose requests are not gRPC, by stream number.
     plain: BTreeMap<u32, plain::Stream>,
@@ -81,7 +82,7 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http2Connection {
-    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
+    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize, message_max: usize) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
@@ -100,6 +101,7 @@ impl Http2Connection {
             phase,
             allowed_hosts,
             body_max,
+            message_max,
             calls: BTreeMap::new(),
             plain: BTreeMap::new(),
             h2_buffered_bytes: 0,
@@ -118,7 +120,7 @@ impl Http2Connection {
             let (request, responder) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
             let number = responder.stream_id().as_u32();
             if call::is_grpc(&request) {
-                self.calls.insert(number, call::Stream::open(number, request, responder, events));
+                self.calls.insert(number, call::Stream::open(number, request, responder, self.message_max, events));
             } else {
                 self.plain.insert(number, plain::Stream::new(request, responder, self.body_max));
             }

@@ -93,8 +93,7 @@ async fn unary<Q: Message + Default, R: Message>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<R, Error>,
 ) -> Result<(), Error> {
-    let request = decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?;
-    let reply = serve(&call, request).await?;
+    let reply = serve(&call, decode(call.request().await?)?).await?;
     call.reply(&reply);
     Ok(())
 }
@@ -104,7 +103,7 @@ async fn long_unary<Q: Message + Default>(
     call: Call,
     serve: impl AsyncFnOnce(&Call, Q) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    serve(&call, decode(call.message().await.ok_or(error::MISSING_REQUEST)?)?).await
+    serve(&call, decode(call.request().await?)?).await
 }
 
 /// Serves a method that sends or receives many messages.

@@ -122,6 +122,9 @@ impl<'a> Execution<'a> {
     }
 
     fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+        // The first item of a read always fits.
+        let bytes =
+            if self.is_read() && self.reply_bytes == 0 { bytes.min(self.model.limits.reply_bytes) } else { bytes };
         spend(&mut self.reply_bytes, bytes, self.model.limits.reply_bytes)
             .ok_or_else(|| self.model.reach("reply_bytes"))
     }
