@@ -240,7 +240,7 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         socket.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
         socket
     };
-    let mut connections: Vec<TcpStream> = (0..280).map(open).collect();
+    let _idle: Vec<TcpStream> = (0..280).map(open).collect();
     let evicted = || {
         let (code, metrics) = get(address, "/metrics");
         assert_eq!(code, 200, "{metrics}");
@@ -248,8 +248,11 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
     eventually("an idle connection is evicted", || evicted() > 0);
-    connections.extend((0..200).map(open));
-    eventually("many connections are evicted", || evicted() >= 100);
+    // The later connections may not have been idle for long enough yet, so one burst is not always enough.
+    eventually("many connections are evicted", || {
+        let _burst: Vec<TcpStream> = (0..200).map(open).collect();
+        evicted() >= 100
+    });
     let eviction_lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
     eventually("the eviction is logged", || eviction_lines() > 0);
     assert!(eviction_lines() < 8, "{}", cluster.log(0));
