@@ -16,9 +16,7 @@ use crate::{
 };
 use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;
-use iosdb_server::{
-    ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper, memory_limit,
-};
+use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
 use iosdb_store::{Limits, Store};
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -209,15 +207,7 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
 
 /// An empty store with this member's quota.
 pub fn empty_store(file: &ClusterFile) -> Store {
-    let quota_bytes = file.max_state_bytes.unwrap_or_else(|| memory_limit() / 4);
-    let (item_bytes, request_bytes_max) = (file.limits.request_bytes, file.limits.message_bytes());
-    Store::new(Limits {
-        key_bytes_max: item_bytes,
-        value_bytes_max: item_bytes,
-        request_bytes_max,
-        quota_bytes,
-        ..Limits::default()
-    })
+    Store::new(file.store_limits())
 }
 
 fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
@@ -237,11 +227,12 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     ServerConfig {
         node: id,
         configuration: file.configuration.clone(),
-        options: file.options.clone(),
+        options: file.node_options(),
         peers,
         listen_peers: member.listen.peer.clone(),
         clients,
-        limits: file.limits,
+        limits: file.client_limits(),
+        retention: file.retention(),
         etcd_version: file.etcd_version,
         data,
         persistence: file.persistence,

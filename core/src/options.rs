@@ -60,6 +60,8 @@ pub struct Options {
     /// Maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads that
     /// are ready to be answered. A read waits for confirmation, or for the log to be applied.
     pub reads_max: usize,
+    /// The approximate memory of all watches, in bytes. Further watches are refused.
+    pub watch_memory: usize,
     /// A snapshot is taken after this many batches, unless the last one has more than 32 MiB. With zero, only
     /// `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
@@ -216,6 +218,7 @@ impl Default for Options {
             queue_max: 64 * 1024,
             slow_request: Span::millis(100),
             reads_max: 64 * 1024,
+            watch_memory: 256 << 20,
             snapshot_interval: 100_000,
             snapshot_growth: 32 << 20,
             length: 4_000_000,

@@ -40,6 +40,7 @@ pub use directory::{Directory, DirectoryError, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
+pub use iosdb_gateway::Retention;
 pub use open_files::raise_file_limit;
 pub use server::{
     ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,

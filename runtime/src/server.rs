@@ -61,6 +61,8 @@ pub struct ServerConfig {
     pub listen_peers: Option<String>,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
+    /// How much history the member keeps.
+    pub retention: iosdb_gateway::Retention,
     /// The version of etcd that the member reports.
     pub etcd_version: iosdb_gateway::Version,
     /// The data directory, which must be formatted.
@@ -279,6 +281,7 @@ fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metri
     let scheme = if tls.is_some() { "https" } else { "http" };
     let gateway = Gateway::new(scheme, limits.of_gateway(), seed);
     let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
+    let gateway = gateway.with_retention(config.retention);
     let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
     Clients::new(limits, gateway, router, metrics)
 }

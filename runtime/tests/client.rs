@@ -44,6 +44,7 @@ impl SingleMember {
             listen_peers: None,
             clients: ClientPorts { client: clients.to_string(), ..ClientPorts::default() },
             limits: ClientLimits::default(),
+            retention: iosdb_gateway::Retention::default(),
             etcd_version: iosdb_gateway::Version::default(),
             data: root.path().join("n0"),
             persistence: Persistence::None,

@@ -10,6 +10,7 @@ pub mod command;
 mod document;
 pub mod ini;
 mod members;
+mod memory;
 pub mod prototype;
 #[cfg(test)]
 mod reference;
@@ -43,7 +44,13 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// The limits that each member applies to all its clients together.
     pub limits: ClientLimits,
-    /// The storage quota in bytes. `None` means a quarter of the memory limit.
+    /// The memory budget in bytes. `None` means half of the memory limit.
+    pub memory: Option<u64>,
+    /// Replaces `limits.memory`. `None` means a share of the budget.
+    pub clients_memory: Option<usize>,
+    /// For how long old revisions are kept.
+    pub history_time: Span,
+    /// The storage quota in bytes. `None` means half of the budget.
     pub max_state_bytes: Option<u64>,
     /// The TLS files of the `etcd` address.
     pub tls: Option<TlsFiles>,
@@ -70,6 +77,9 @@ impl Default for ClusterFile {
             options: Options::default(),
             persistence: Persistence::default(),
             limits: ClientLimits::default(),
+            memory: None,
+            clients_memory: None,
+            history_time: iosdb_server::Retention::default().time,
             max_state_bytes: None,
             tls: None,
             etcd_version: Version::default(),

@@ -6,6 +6,7 @@
 
 use super::{
     ClusterFile, MemberConfig, Replace,
+    memory::MEMORY_MIN,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
 };
 use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
@@ -75,8 +76,8 @@ settings! {
     lease: values::lease() => cluster.lease, Change::Lease;
     /// A client session expires after this much log time without a request. In a running cluster it can only grow.
     session_ttl: duration() => cluster.session_ttl, Change::SessionTtl;
-    /// Automatic compaction: the store discards its oldest revisions when its history takes more bytes than this.
-    /// Until then they can be read and watched.
+    /// A fixed limit of the history: above this many bytes, the store discards its oldest revisions. By default,
+    /// `history_time` and `memory` in `[node]` compact it long before.
     history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
     /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
     /// no-ops first.
@@ -120,10 +121,17 @@ settings! {
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
     /// changes nothing in what Ios serves.
     etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
+    /// The memory budget of this member. The quota and the memory for history, log, clients and watches derive from it.
+    /// The default is half of the memory of the container or the machine.
+    memory: size().within(MEMORY_MIN.., "a size of at least \"64MiB\"").optional() => file.memory;
+    /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
+    /// history is kept longer. With zero, only `memory` causes compactions.
+    history_time: duration() => file.history_time;
     /// The limit of client connections, for all protocols and addresses together.
     clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.connections;
-    /// The memory budget of all client connections together, for incomplete requests and unsent responses.
-    clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"") => file.limits.memory;
+    /// The memory budget of all client connections together, for incomplete requests and unsent responses. The
+    /// default is a quarter of `memory`, and at most 1 GiB.
+    clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
     /// The largest value that an etcd client may write, like etcd's `--max-request-bytes`. A whole request may have
@@ -133,7 +141,7 @@ settings! {
     /// The most compares in a transaction of etcd, and the most operations in each branch, like etcd's `--max-txn-ops`.
     max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
-    /// them. Deletions, leases and reads go on. The default is a quarter of the memory that the process may use.
+    /// them. Deletions, leases and reads go on. The default is half of `memory`.
     max_state_bytes: size().optional() => file.max_state_bytes;
     /// The TLS certificate of this member for etcd clients, followed by those of intermediate authorities, as PEM.
     /// With it, the `etcd` address speaks only TLS.

@@ -159,7 +159,10 @@ fn every_key_sets_its_option() {
     let tls = TlsFiles { certificate: "a.pem".into(), key: "b.pem".into(), client_ca: Some("c.pem".into()) };
     assert_eq!(file.tls, Some(tls));
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
-    assert_eq!((file.limits.connections, file.limits.memory, file.limits.idle), (21, 22_000_000, Span::secs(23)));
+    assert_eq!(
+        (file.limits.connections, file.client_limits().memory, file.limits.idle),
+        (21, 22_000_000, Span::secs(23))
+    );
 }
 
 #[test]

@@ -241,6 +241,7 @@ impl<S: Service> Node<S> {
         let replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         Ok(Self {
+            watches: Watches::new(config.options.watch_memory),
             config,
             phase: Phase::Opening,
             now,
@@ -263,7 +264,6 @@ impl<S: Service> Node<S> {
             connections: BTreeSet::new(),
             announcements: Announcements::default(),
             ready_reads: ReadyReads::default(),
-            watches: Watches::default(),
             answers: Vec::new(),
             latencies: Latencies::default(),
         })

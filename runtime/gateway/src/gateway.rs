@@ -3,6 +3,7 @@
 use crate::{
     browsers::AllowedHosts,
     calls::{CallEvent, CallOutput, Calls},
+    compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
@@ -110,6 +111,17 @@ impl Gateway {
     pub fn with_version(mut self, version: Version) -> Self {
         self.calls.set_version(version);
         self
+    }
+
+    /// Compacts the history automatically.
+    pub fn with_retention(mut self, retention: Retention) -> Self {
+        self.calls.compactor = Some(Compactor::new(retention));
+        self
+    }
+
+    /// Number of automatic compactions that this member has made for this cause.
+    pub fn compactions(&self, cause: CompactionCause) -> u64 {
+        self.calls.compactor.as_ref().map_or(0, |compactor| compactor.count(cause))
     }
 
     pub fn allowed_hosts(&self) -> &AllowedHosts {

@@ -42,6 +42,7 @@ pub mod browsers;
 mod calls;
 mod code;
 pub mod client;
+mod compaction;
 mod connection;
 mod error;
 mod exchange;
@@ -63,6 +64,7 @@ mod tests;
 
 pub use calls::REQUEST_TIMEOUT;
 pub use code::Code;
+pub use compaction::{CompactionCause, Retention};
 pub use connection::Scope;
 pub use gateway::{Gateway, HttpRequest};
 pub use grpc::percent_decoded;

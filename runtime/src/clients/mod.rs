@@ -119,7 +119,9 @@ impl Clients {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let has_work = !self.readable.is_empty() || self.gateway.is_active() || self.router.needs_diagnostics();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
-        let others = [has_work.then_some(Time::ZERO), self.table.deadline(), self.gateway.deadline()];
+        // The timers of the gateway run only in turns, which need the status of the node.
+        let gateway = self.gateway.deadline().filter(|_| self.is_open);
+        let others = [has_work.then_some(Time::ZERO), self.table.deadline(), gateway];
         listeners.chain(others).flatten().min()
     }
 

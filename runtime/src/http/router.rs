@@ -11,7 +11,7 @@ use crate::{
 };
 use http::Uri;
 use iosdb_core::{Span, Time, client::ExecutionMode, message::ReadMode, service::Access};
-use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
+use iosdb_gateway::{CompactionCause, Gateway, HttpRequest, HttpRequestId, Version};
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 /// Time after which a command without a response is reported as having an unknown outcome.
@@ -30,6 +30,7 @@ pub(crate) struct Router {
     connections: Gauge,
     watches: Gauge,
     responses: Family<[(&'static str, u16); 1], Counter>,
+    compactions: Family<[(&'static str, &'static str); 1], Counter>,
     reload_failures: Counter,
 }
 
@@ -45,6 +46,11 @@ impl Router {
             connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
             watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
             responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
+            compactions: metrics.declare(
+                "ios_automatic_compactions_total",
+                "Compactions by this member. With the cause `memory`, the history is shorter than `history_time`",
+                Family::default(),
+            ),
             reload_failures: metrics.counter(
                 "ios_tls_reload_failures_total",
                 "Grows each second while the changed TLS files cannot be loaded. The old ones stay in use",
@@ -98,6 +104,10 @@ impl Router {
             self.watches.set(gateway.watches() as u64);
             for (code, count) in gateway.responses() {
                 self.responses.get_or_create(&[("code", *code)]).inner().store(*count, Ordering::Relaxed);
+            }
+            for (name, cause) in [("age", CompactionCause::Age), ("memory", CompactionCause::Memory)] {
+                let counter = self.compactions.get_or_create(&[("cause", name)]);
+                counter.inner().store(gateway.compactions(cause), Ordering::Relaxed);
             }
             self.reload_failures.inner().store(reload_failures, Ordering::Relaxed);
         }

@@ -44,8 +44,6 @@ use bytes::Bytes;
 use index::KeyIndex;
 use scan::SharedScan;
 
-/// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
-const BYTES_MAX: usize = 256 << 20;
 /// Bytes of memory that a watch uses in addition to its request and its keys.
 const WATCH_OVERHEAD_BYTES: usize = 400;
 /// Maximum bytes of events in one frame, leaving room for its headers. A watch is refused if a response needs more.
@@ -78,6 +76,7 @@ pub(super) struct Watches {
     scan: SharedScan,
     seen: Revision,
     bytes: usize,
+    bytes_max: usize,
     /// When the node stopped following the log.
     not_following_since: Option<Time>,
     /// The node's applied log index at the last call of [`Watches::has_applied_more`].
@@ -158,6 +157,11 @@ impl Watch {
 }
 
 impl Watches {
+    /// Watches beyond `bytes_max` bytes of memory are refused.
+    pub fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.watches.is_empty()
     }
@@ -232,7 +236,7 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        if self.bytes + watch.memory_bytes() > BYTES_MAX {
+        if self.bytes + watch.memory_bytes() > self.bytes_max {
             return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {

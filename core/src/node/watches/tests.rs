@@ -125,7 +125,7 @@ impl World {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
             service: HistoryService { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
-            watches: Watches::default(),
+            watches: Watches::new(usize::MAX),
             clients: BTreeMap::new(),
             now: Time(1),
             counts: [0; 4],

@@ -19,6 +19,7 @@ pub use requests::REQUEST_TIMEOUT;
 pub(crate) use state::CallOutput;
 
 use crate::{
+    compaction::Compactor,
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
@@ -29,8 +30,10 @@ use crate::{
 use inbox::{Completion, Inbox};
 use iosdb_core::{
     Caller, ConnectionId, Input, Span, Time,
+    client::ExecutionMode,
     message::{ClientResponse, RequestKey},
 };
+use iosdb_store::{Operation, Reply, encode_list};
 use state::{LEADER_CHECK_INTERVAL, Recipient, Shared};
 use std::{
     cell::{Cell, RefCell},
@@ -62,6 +65,7 @@ pub(crate) struct Calls {
     /// Number of calls that require a leader.
     leader_required_count: usize,
     leaderless_since: Option<Time>,
+    pub compactor: Option<Compactor>,
 }
 
 impl Calls {
@@ -74,6 +78,7 @@ impl Calls {
             memory: Rc::default(),
             leader_required_count: 0,
             leaderless_since: None,
+            compactor: None,
         }
     }
 
@@ -120,8 +125,16 @@ impl Calls {
     /// something, and ending them with the error `no leader` would tell the client that nothing was written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
+        let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
         let mut shared = self.shared.borrow_mut();
         (shared.now, shared.member) = (now, Some(member));
+        if let Some(revision) = compaction {
+            let (payload, deadline) = (encode_list(&[Operation::Compact { revision }]).into(), now + REQUEST_TIMEOUT);
+            let (id, caller) = (shared.new_request(Recipient::Compactor), Caller::ANONYMOUS);
+            let request =
+                StoreRequest { execution_mode: ExecutionMode::Write, caller, payload, deadline, is_urgent: true };
+            shared.sessions.submit(now, id, request);
+        }
         shared.sessions.wake(now);
         while let Some((_, call)) = shared.timers.first().copied().filter(|(time, _)| *time <= now) {
             shared.timers.pop_first();
@@ -141,7 +154,8 @@ impl Calls {
     pub fn deadline(&self) -> Option<Time> {
         let shared = self.shared.borrow();
         let leader_check = (self.leader_required_count > 0).then_some(shared.now + LEADER_CHECK_INTERVAL);
-        [shared.timers.first().map(|(time, _)| *time), leader_check, shared.sessions.deadline()]
+        let compaction = self.compactor.as_ref().map(Compactor::deadline);
+        [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -284,6 +298,11 @@ impl Calls {
         match (shared.recipients.remove(&request), completion) {
             (Some(Recipient::Driver(id)), Completion::Store(outcome)) => {
                 shared.outputs.push(CallOutput::Executed(id, outcome));
+            }
+            (Some(Recipient::Compactor), Completion::Store(outcome)) => {
+                let has_compacted = error::result_of(outcome)
+                    .is_ok_and(|(_, reply)| matches!(Reply::decode(&reply), Ok(Reply::Outcomes(_))));
+                self.compactor.iter_mut().for_each(|compactor| compactor.finish(shared.now, has_compacted));
             }
             (Some(Recipient::Call(call)), completion) => {
                 if let Some(task) = self.tasks.get(&call) {

@@ -30,6 +30,7 @@ pub(crate) enum CallOutput {
 pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
+    Compactor,
 }
 
 pub(super) struct Shared {

@@ -12,7 +12,7 @@ pub const CLUSTER: Limits = &[
     ("window", &["1", "512"]),
     ("clients", &["1", "16"]),
     // The history keeps either only the latest revision, or all revisions.
-    ("history_bytes", &["1", "268435456"]),
+    ("history_bytes", &["1", "1099511627776"]),
     ("max_batch", &["1", "1048576"]),
     ("max_batch_bytes", &["1", "16777216"]),
     ("queue_max", &["1", "65536"]),

@@ -1,0 +1,54 @@
+//! The memory budget of a member, and the limits that derive from it. `docs/configuration.md` has the table.
+
+use super::ClusterFile;
+use iosdb_core::{Limits, Options};
+use iosdb_server::{ClientLimits, Retention, memory_limit};
+
+/// The smallest budget. The program itself needs a quarter of it.
+pub const MEMORY_MIN: u64 = 64 << 20;
+
+impl ClusterFile {
+    /// The budget in bytes. The default leaves half of the limit to the page cache, and to the second copy of the state
+    /// that a member holds while it receives a snapshot.
+    pub fn memory_budget(&self) -> u64 {
+        self.memory.unwrap_or_else(|| (memory_limit() / 2).max(MEMORY_MIN))
+    }
+
+    /// The budget divided by `divisor`, but at most `default`.
+    fn share(&self, divisor: u64, default: usize) -> usize {
+        (self.memory_budget() / divisor).min(default as u64) as usize
+    }
+
+    /// The options of the node, with its queues and its log within the budget.
+    pub fn node_options(&self) -> Options {
+        let Options { limits, watch_memory, .. } = self.options;
+        let limits = Limits {
+            log_memory_bytes: self.share(32, limits.log_memory_bytes),
+            queue_bytes: self.share(16, limits.queue_bytes),
+            disk_backlog_bytes: self.share(16, limits.disk_backlog_bytes),
+            ready_read_bytes: self.share(32, limits.ready_read_bytes),
+            ..limits
+        };
+        Options { limits, watch_memory: self.share(16, watch_memory), ..self.options.clone() }
+    }
+
+    pub fn client_limits(&self) -> ClientLimits {
+        ClientLimits { memory: self.clients_memory.unwrap_or(self.share(4, self.limits.memory)), ..self.limits }
+    }
+
+    pub fn store_limits(&self) -> iosdb_store::Limits {
+        let default = iosdb_store::Limits::default();
+        iosdb_store::Limits {
+            key_bytes_max: self.limits.request_bytes,
+            value_bytes_max: self.limits.request_bytes,
+            request_bytes_max: self.limits.message_bytes(),
+            quota_bytes: self.max_state_bytes.unwrap_or(self.memory_budget() / 2),
+            compacted_bytes_max: self.share(32, default.compacted_bytes_max as usize) as u64,
+        }
+    }
+
+    pub fn retention(&self) -> Retention {
+        let store_bytes = self.memory_budget() / 3 * 2;
+        Retention { time: self.history_time, small_bytes: self.share(16, 256 << 20) as u64, store_bytes }
+    }
+}

@@ -1,0 +1,116 @@
+//! Automatic compaction: keeps the history for a time, as far as this member's memory allows.
+//!
+//! A compaction is an ordinary write. So a member's own budget never changes the result of a request or the state hash,
+//! and all members compact at the same point of the log. Any member may propose one, so the smallest budget decides.
+
+use crate::status::MemberStatus;
+use iosdb_core::{Revision, Span, Time};
+use std::collections::VecDeque;
+
+/// How often the size of the history is checked while no etcd client is active.
+const CHECK_INTERVAL: Span = Span::millis(100);
+/// The revision is sampled this many times within [`Retention::time`].
+const SAMPLES: u64 = 64;
+
+/// How much history a member keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Retention {
+    /// Revisions older than this are compacted, unless the history is small. Zero means that age does not count.
+    pub time: Span,
+    /// A history of up to this many bytes is never compacted because of its age.
+    pub small_bytes: u64,
+    /// The memory for state and history together, in bytes. The history gets what the state leaves, and at least a
+    /// sixteenth.
+    pub store_bytes: u64,
+}
+
+impl Default for Retention {
+    /// Kubernetes expects to read the revisions of the last ten minutes.
+    fn default() -> Self {
+        Self { time: Span::secs(600), small_bytes: 256 << 20, store_bytes: 2 << 30 }
+    }
+}
+
+/// The reason for an automatic compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CompactionCause {
+    Age,
+    Memory,
+}
+
+#[derive(Debug)]
+pub(crate) struct Compactor {
+    retention: Retention,
+    /// The member's revision at some times, oldest first. Only the first sample can be older than the retention time.
+    samples: VecDeque<(Time, Revision)>,
+    next_check: Time,
+    /// A compaction is in flight. There is only one at a time.
+    proposed: Option<CompactionCause>,
+    /// After a failure, the next compaction waits until this time, so that a refusal cannot feed itself.
+    retry_at: Time,
+    /// The number of successful compactions, indexed by their cause.
+    counts: [u64; 2],
+}
+
+impl Compactor {
+    pub fn new(retention: Retention) -> Self {
+        let (next_check, retry_at) = (Time::ZERO, Time::ZERO);
+        Self { retention, samples: VecDeque::new(), next_check, proposed: None, retry_at, counts: [0; 2] }
+    }
+
+    pub fn deadline(&self) -> Time {
+        self.next_check
+    }
+
+    pub fn count(&self, cause: CompactionCause) -> u64 {
+        self.counts[cause as usize]
+    }
+
+    /// Returns the revision of a compaction to propose. [`Compactor::finish`] must follow.
+    pub fn check(&mut self, now: Time, member: &MemberStatus) -> Option<Revision> {
+        self.next_check = now + CHECK_INTERVAL;
+        let expired = self.sample(now, member.status.revision);
+        if self.proposed.is_some() || now < self.retry_at || member.status.leader.is_none() || member.is_learner() {
+            return None;
+        }
+        let by_age = expired.filter(|_| member.usage.history.used > self.retention.small_bytes);
+        let candidates = [(self.over_budget(member), CompactionCause::Memory), (by_age, CompactionCause::Age)];
+        let (revision, cause) = candidates.into_iter().max_by_key(|(revision, _)| *revision)?;
+        let revision = revision.filter(|revision| *revision > member.oldest_revision)?;
+        self.proposed = Some(cause);
+        Some(revision)
+    }
+
+    pub fn finish(&mut self, now: Time, has_compacted: bool) {
+        match self.proposed.take() {
+            Some(cause) if has_compacted => self.counts[cause as usize] += 1,
+            _ => self.retry_at = now + CHECK_INTERVAL,
+        }
+    }
+
+    /// Records the current revision. Returns the newest revision that is older than the retention time.
+    fn sample(&mut self, now: Time, revision: Revision) -> Option<Revision> {
+        let time = Some(self.retention.time).filter(|time| *time > Span::ZERO)?;
+        if self.samples.back().is_none_or(|(at, _)| now.since(*at).0 > time.0 / SAMPLES) {
+            self.samples.push_back((now, revision));
+        }
+        let is_expired = |(at, _): &&(Time, Revision)| now.since(*at) >= time;
+        while self.samples.get(1).filter(is_expired).is_some() {
+            self.samples.pop_front();
+        }
+        self.samples.front().filter(is_expired).map(|(_, revision)| *revision)
+    }
+
+    /// If the history is too large, the revision at which it would be an eighth below its limit if all revisions had the
+    /// same size. If they have not, the next check corrects that.
+    fn over_budget(&self, member: &MemberStatus) -> Option<Revision> {
+        let (store_bytes, used) = (self.retention.store_bytes, member.usage.history.used);
+        let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);
+        if used <= limit {
+            return None;
+        }
+        let (oldest, newest) = (member.oldest_revision.0, member.status.revision.0);
+        let kept = u128::from(newest.saturating_sub(oldest)) * u128::from(limit - limit / 8) / u128::from(used);
+        Some(Revision(newest - kept as u64))
+    }
+}
