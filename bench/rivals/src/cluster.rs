@@ -65,11 +65,10 @@ impl Cluster {
                 let clients = Clients::IosBench(ios::start(&mut servers, &paths.ios, preset).await?);
                 return Ok(Self { title: format!("Ios, {preset}"), servers, clients });
             }
-            System::IosAsEtcd => {
-                let members = ios::start(&mut servers, &paths.ios, "simple").await?.etcd;
-                ("Ios, as etcd".to_owned(), Target::Etcd(await_leader(&mut servers, &members).await?))
+            System::IosAsEtcd | System::Etcd => {
+                let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
+                (title, Target::Etcd(await_leader(&mut servers, &members).await?))
             }
-            System::Etcd => start_etcd(&mut servers).await?,
             System::ZooKeeper => start_zookeeper(&mut servers).await?,
             System::Redis => start_redis(&mut servers).await?,
             System::Floor => start_floor(&mut servers).await?,
@@ -112,7 +111,15 @@ impl Target {
     }
 }
 
-async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError> {
+/// Starts three members of etcd, or else of Ios. Returns the title, and their etcd addresses in the order of `servers`.
+pub async fn start_etcd_api(
+    system: System,
+    servers: &mut Servers,
+    paths: &Paths,
+) -> Result<(String, [SocketAddr; 3]), BoxError> {
+    if system != System::Etcd {
+        return Ok(("Ios, as etcd".to_owned(), ios::start(servers, &paths.ios, "simple").await?.etcd));
+    }
     let members = [1, 2, 3].map(|number| (format!("n{number}"), free_address(), free_address()));
     let cluster = members.each_ref().map(|(name, _, peer)| format!("{name}=http://{peer}")).join(",");
     for (name, client, peer) in &members {
@@ -122,16 +129,15 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError>
         command.extend(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
         command.extend(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
         // etcd keeps every version of a key, and by default refuses writes once its database reaches 2 GB.
-        command.extend(["--quota-backend-bytes", "8589934592"]);
+        command.extend(["--quota-backend-bytes", "34359738368"]);
         servers.start(&command)?;
     }
-    let leader = await_leader(servers, &members.map(|(_, client, _)| client)).await?;
     let version = version("etcd", "Version: ").await?;
-    Ok((format!("etcd {version}"), Target::Etcd(leader)))
+    Ok((format!("etcd {version}"), members.map(|(_, client, _)| client)))
 }
 
 /// Waits until one of these members is the leader, and returns its address. The members must speak the etcd protocol.
-async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
+pub async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
             if etcd::is_leader(*member).await.unwrap_or(false) {
@@ -171,7 +177,7 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
     }
     let leader = servers.wait_for(async || {
         for (_, client_address, ..) in &members {
-            let reply = zookeeper_status(*client_address).await.unwrap_or_default();
+            let reply = exchange(*client_address, "srvr").await.unwrap_or_default();
             if reply.contains("Mode: leader") {
                 return Some((*client_address, reply));
             }
@@ -183,10 +189,10 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
     Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(leader)))
 }
 
-/// The answer to ZooKeeper's `srvr` command.
-async fn zookeeper_status(member: SocketAddr) -> Result<String, BoxError> {
+/// Sends a text, and returns all that the member answers until it closes the connection.
+pub async fn exchange(member: SocketAddr, request: &str) -> Result<String, BoxError> {
     let mut stream = TcpStream::connect(member).await?;
-    stream.write_all(b"srvr").await?;
+    stream.write_all(request.as_bytes()).await?;
     let mut reply = String::new();
     stream.read_to_string(&mut reply).await?;
     Ok(reply)

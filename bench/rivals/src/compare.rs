@@ -5,11 +5,12 @@ use crate::{
     BoxError,
     cluster::{Cluster, Paths},
     disk::Disk,
+    kubernetes,
     load::{Load, RequestKind},
     report::{self, Run},
     systems::{self, System},
 };
-use clap::Args;
+use clap::{Args, builder::ArgPredicate};
 use std::{path::PathBuf, time::Duration};
 use tokio::process::Command;
 
@@ -24,8 +25,9 @@ pub struct Options {
     /// get:256/4 sends gets instead of puts
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,64,256/4,256,get:256/4")]
     clients: Vec<Load>,
-    /// Seconds to measure in each run, after a warm-up of one second
-    #[arg(long, value_name = "S", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// Seconds to measure in each run, after a warm-up of one second; with --kubernetes, 600 by default
+    #[arg(long, value_name = "S", default_value = "4", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(default_value_if("nodes", ArgPredicate::IsPresent, "600"))]
     seconds: u64,
     /// Number of runs of each load; the table shows medians
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -45,17 +47,25 @@ pub struct Options {
     /// Only print which Debian packages are missing
     #[arg(long)]
     missing: bool,
+    #[command(flatten)]
+    kubernetes: Option<kubernetes::Options>,
 }
 
 /// Runs the comparison.
 pub async fn run(options: Options) -> Result<(), BoxError> {
     let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
-    let systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    let mut systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    if options.kubernetes.is_some() {
+        systems.retain(|(_, system)| matches!(system, System::IosAsEtcd | System::Etcd));
+    }
     if options.missing {
         systems.iter().filter_map(|(_, system)| system.missing_package()).for_each(|package| println!("{package}"));
         return Ok(());
     }
     let paths = Paths { ios: options.ios.clone(), data: options.data.clone() };
+    if let Some(load) = &options.kubernetes {
+        return kubernetes::compare(load, Duration::from_secs(options.seconds), &systems, &paths).await;
+    }
     let mut clusters = Vec::new();
     for (name, system) in systems {
         match system.missing_package() {

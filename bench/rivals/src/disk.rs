@@ -27,12 +27,14 @@ impl Disk {
     /// system that is not backed by a disk of its own.
     pub async fn bytes_written_per_second(&self, length: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
-        let before = self.sectors_written()?;
+        let before = self.bytes_written()?;
         sleep(length).await;
-        Some((self.sectors_written()? - before) * SECTOR_SIZE / length.as_secs_f64())
+        Some((self.bytes_written()? - before) / length.as_secs_f64())
     }
 
-    fn sectors_written(&self) -> Option<f64> {
-        fs::read_to_string(&self.stat_path).ok()?.split_whitespace().nth(6)?.parse().ok()
+    /// The bytes that all programs have written to this disk so far.
+    pub fn bytes_written(&self) -> Option<f64> {
+        let sectors: f64 = fs::read_to_string(&self.stat_path).ok()?.split_whitespace().nth(6)?.parse().ok()?;
+        Some(sectors * SECTOR_SIZE)
     }
 }

@@ -93,6 +93,11 @@ pub struct Metrics {
     pub client_cpu_us: f64,
 }
 
+/// An empty histogram of nanoseconds: from 100 ns to ten minutes, with three significant digits.
+pub fn latency_histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(100, 600_000_000_000, 3).expect("the bounds are valid")
+}
+
 /// Hands out keys and records answers. All clients of a run share it.
 #[derive(Clone)]
 pub struct Meter(Arc<Mutex<MeterState>>);
@@ -108,13 +113,11 @@ struct MeterState {
 
 impl Meter {
     fn new(keys_to_fill: std::ops::Range<u64>, starts_at: Instant, length: Duration) -> Self {
-        // From 100 ns to a minute, with three significant digits.
-        let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds are valid");
         Self(Arc::new(Mutex::new(MeterState {
             keys_to_fill,
             starts_at,
             ends_at: starts_at + length,
-            latencies,
+            latencies: latency_histogram(),
             answer_count: 0,
         })))
     }
@@ -172,9 +175,9 @@ where
         connections.spawn(run_connection(load.kind, clients, meter.clone()));
     }
     sleep_until(starts_at).await;
-    let before = [servers.cpu_time_us()?, cpu_time_us("self")?];
+    let before = [servers.usage()?.cpu_us, cpu_time_us("self")?];
     sleep_until(starts_at + length).await;
-    let after = [servers.cpu_time_us()?, cpu_time_us("self")?];
+    let after = [servers.usage()?.cpu_us, cpu_time_us("self")?];
     let join_all = async {
         while let Some(ended) = connections.join_next().await {
             ended??;

@@ -1,6 +1,7 @@
 //! Compares Ios with other systems on one machine under the same load. Built and run by `bench/compare`.
 
 mod compare;
+mod kubernetes;
 mod report;
 mod systems;
 mod cluster;
@@ -23,7 +24,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 #[command(name = "bench/compare", about = "Measures Ios and its rivals side by side", max_term_width = 120)]
 enum Command {
     /// Start all systems, measure them in turns, and print a table
-    Compare(compare::Options),
+    Compare(Box<compare::Options>),
     /// Run one process of the floor: a baseline of three processes that only copy and sync every write
     Floor {
         /// Address to listen on
@@ -40,7 +41,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let outcome = match Command::parse() {
-        Command::Compare(options) => compare_until_interrupted(options),
+        Command::Compare(options) => compare_until_interrupted(*options),
         Command::Floor { listen, log, followers } if followers.is_empty() => floor::follow(listen, &log),
         Command::Floor { listen, log, followers } => floor::lead(listen, &followers, &log),
     };

@@ -121,7 +121,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Formats a number with `digits` significant digits. All digits before the point are kept, and grouped in thousands.
-fn format_rounded(number: f64, digits: i32) -> String {
+pub fn format_rounded(number: f64, digits: i32) -> String {
     let integer_digits = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
     let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);
     let integer_len = text.find('.').unwrap_or(text.len());

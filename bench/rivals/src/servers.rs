@@ -1,4 +1,4 @@
-//! Starts server processes, measures their processor time, and stops them.
+//! Starts server processes, measures what they use, and stops them.
 
 use crate::BoxError;
 use rustix::process::{Pid, Signal, kill_process};
@@ -26,14 +26,35 @@ const TICK_US: u64 = 10_000;
 /// The processes of one system and their data directory. Dropping this stops them and removes the directory.
 pub struct Servers {
     processes: Vec<Child>,
+    commands: Vec<Command>,
+    /// What killed processes had used, so that the sums never fall.
+    killed: Usage,
     folder: TempDir,
+}
+
+/// What processes have used so far.
+#[derive(Clone, Copy, Default)]
+pub struct Usage {
+    /// Processor time in user and kernel mode, in microseconds.
+    pub cpu_us: u64,
+    /// `write_bytes` of `/proc/PID/io`, which may overcount: see [`crate::disk`].
+    pub written_bytes: u64,
+}
+
+impl Usage {
+    fn plus(self, process: &Child) -> Result<Self, BoxError> {
+        Ok(Self {
+            cpu_us: self.cpu_us + cpu_time_us(&process.id().to_string())?,
+            written_bytes: self.written_bytes + proc_field(process, "io", "write_bytes:").unwrap_or(0),
+        })
+    }
 }
 
 impl Servers {
     /// Creates an empty directory in `data`. No process is started yet.
     pub fn new(data: &Path) -> Result<Self, BoxError> {
         let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
-        Ok(Self { processes: Vec::new(), folder })
+        Ok(Self { processes: Vec::new(), commands: Vec::new(), killed: Usage::default(), folder })
     }
 
     /// A path in the data directory.
@@ -49,7 +70,32 @@ impl Servers {
         child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
         child_command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.processes.push(child_command.spawn().map_err(|error| format!("cannot start {}: {error}", command[0]))?);
+        self.commands.push(child_command);
         Ok(())
+    }
+
+    /// Sends SIGKILL to a process. It is not reaped before its restart, so that its counters can still be read.
+    pub fn kill(&mut self, number: usize) -> Result<(), BoxError> {
+        Ok(self.processes[number].kill()?)
+    }
+
+    /// Starts a killed process again, with the same command and data.
+    pub fn restart(&mut self, number: usize) -> Result<(), BoxError> {
+        self.killed = self.killed.plus(&self.processes[number])?;
+        self.processes[number].wait()?;
+        self.processes[number] = self.commands[number].spawn()?;
+        Ok(())
+    }
+
+    /// The current and the highest resident memory of a process, in bytes. Zero while it is dead.
+    pub fn memory(&self, number: usize) -> [u64; 2] {
+        ["VmRSS:", "VmHWM:"].map(|name| proc_field(&self.processes[number], "status", name).unwrap_or(0) * 1024)
+    }
+
+    /// The last lines of the output of a process, newest first.
+    pub fn last_log_lines(&self, number: usize) -> Vec<String> {
+        let log = fs::read_to_string(self.log_path(number)).unwrap_or_default();
+        log.lines().rev().take(5).map(str::to_owned).collect()
     }
 
     fn log_path(&self, number: usize) -> PathBuf {
@@ -68,8 +114,7 @@ impl Servers {
                 exited = exited.or(process.try_wait()?.map(|status| (number, status)));
             }
             if let Some((number, status)) = exited {
-                let log = fs::read_to_string(self.log_path(number)).unwrap_or_default();
-                let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
+                let last_lines = self.last_log_lines(number);
                 return Err(
                     format!("a server has exited ({status}); its log, newest lines first: {last_lines:#?}").into()
                 );
@@ -81,9 +126,9 @@ impl Servers {
         }
     }
 
-    /// Processor time of all processes so far, in user and kernel mode, in microseconds.
-    pub fn cpu_time_us(&self) -> Result<u64, BoxError> {
-        self.processes.iter().map(|process| cpu_time_us(&process.id().to_string())).sum()
+    /// What all processes have used so far.
+    pub fn usage(&self) -> Result<Usage, BoxError> {
+        self.processes.iter().try_fold(self.killed, Usage::plus)
     }
 }
 
@@ -108,6 +153,17 @@ impl Drop for Servers {
 pub fn cpu_time_us(pid: &str) -> Result<u64, BoxError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     Ok(ticks(&stat).ok_or("/proc/PID/stat has an unexpected format")? * TICK_US)
+}
+
+/// The number after `name` in a file of `/proc/PID`.
+fn proc_field(process: &Child, file: &str, name: &str) -> Option<u64> {
+    number_after(&fs::read_to_string(format!("/proc/{}/{file}", process.id())).ok()?, name)
+}
+
+/// The number in the line of `text` whose first word is `name`.
+pub fn number_after(text: &str, name: &str) -> Option<u64> {
+    let mut lines = text.lines().map(str::split_whitespace);
+    lines.find_map(|mut words| words.next().filter(|word| *word == name).and(words.next()))?.parse().ok()
 }
 
 fn ticks(stat: &str) -> Option<u64> {
@@ -137,7 +193,7 @@ mod tests {
         let mut servers = Servers::new(parent.path()).unwrap();
         servers.start(&["sleep", "1000"]).unwrap();
         let pid = servers.processes[0].id();
-        assert!(servers.cpu_time_us().is_ok() && servers.path("server-0.log").exists());
+        assert!(servers.usage().is_ok() && servers.path("server-0.log").exists());
         drop(servers);
         assert!(!Path::new(&format!("/proc/{pid}")).exists());
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);

@@ -1,0 +1,176 @@
+//! The load of a Kubernetes cluster, on one system after the other: each may need most of the machine's memory.
+
+mod objects;
+mod client;
+mod writes;
+mod reads;
+mod watches;
+mod checker;
+mod monitor;
+mod report;
+mod plot;
+
+use crate::{
+    BoxError,
+    cluster::{Paths, await_leader, start_etcd_api},
+    disk::Disk,
+    servers::Servers,
+    systems::System,
+};
+use clap::{Args, value_parser};
+use client::Client;
+use monitor::Monitor;
+use objects::{Kind, Objects};
+use report::{Outcome, Stats};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::Instant};
+
+/// In a shorter run than this, all intervals shrink in proportion, so that everything still happens.
+const FULL_LENGTH: Duration = Duration::from_secs(600);
+
+/// Options of the load of Kubernetes.
+#[derive(Args, Clone)]
+#[group(id = "kubernetes", requires = "nodes")]
+#[command(next_help_heading = "The load of Kubernetes")]
+pub struct Options {
+    /// Put the load of a Kubernetes cluster of this many nodes on ios-as-etcd and etcd, instead of puts and gets
+    #[arg(long = "kubernetes", required = false, value_parser = value_parser!(u64).range(1..))]
+    #[arg(conflicts_with_all = ["clients", "rounds", "tsv", "json"])]
+    nodes: u64,
+    /// Number of pods [default: 10 for each node]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    pods: Option<u64>,
+    /// Leave out the node objects; the heartbeats stay
+    #[arg(long)]
+    no_node_objects: bool,
+    /// Writes a second, or `max` for a closed loop [default: so that each node sends a heartbeat every 10 s]
+    #[arg(long, value_name = "N", value_parser = parse_rate)]
+    rate: Option<Rate>,
+    /// Share of heartbeats among the writes
+    #[arg(long, value_name = "PERCENT", default_value_t = 75, value_parser = value_parser!(u8).range(1..=100))]
+    heartbeats: u8,
+    /// Kill the leader at half time, and restart it 10 s later
+    #[arg(long)]
+    kill: bool,
+    /// Write the plot to this file [default: kubernetes.svg in the directory for the data]
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy)]
+enum Rate {
+    PerSecond(f64),
+    Highest,
+}
+
+fn parse_rate(text: &str) -> Result<Rate, &'static str> {
+    match text.parse::<u32>() {
+        Ok(rate @ 1..) => Ok(Rate::PerSecond(rate.into())),
+        _ if text == "max" => Ok(Rate::Highest),
+        _ => Err("expected a positive number, or max"),
+    }
+}
+
+/// What all tasks of a run on one system share.
+struct Run {
+    options: Options,
+    length: Duration,
+    members: [SocketAddr; 3],
+    /// The origin of the times in values.
+    created_at: Instant,
+    client: Client,
+    /// For lists, counts and compactions. It has its own connections, so that small answers do not wait behind pages.
+    bulk_client: Client,
+    objects: Objects,
+    stats: Mutex<Stats>,
+}
+
+impl Run {
+    fn stats(&self) -> MutexGuard<'_, Stats> {
+        self.stats.lock().expect("no thread panics while it holds this lock")
+    }
+
+    /// An interval of this many seconds in a run of full length.
+    fn scaled(&self, seconds: u32) -> Duration {
+        self.length.min(FULL_LENGTH) * seconds / FULL_LENGTH.as_secs() as u32
+    }
+}
+
+/// Measures the systems, prints the table and writes the plot. It is an error if a check fails.
+pub async fn compare(
+    options: &Options,
+    length: Duration,
+    systems: &[(&str, System)],
+    paths: &Paths,
+) -> Result<(), BoxError> {
+    let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
+    for (name, system) in systems {
+        eprintln!("starting {name}");
+        match measure(options, length, *system, paths).await {
+            Ok(outcome) => {
+                failures.extend(outcome.failures().map(|failure| format!("{name}: {failure}")));
+                outcomes.push(outcome);
+            }
+            Err(error) => failures.push(format!("{name}: {error}")),
+        }
+    }
+    if !outcomes.is_empty() {
+        print!("{}", report::table(&outcomes));
+        let path = options.plot.clone().unwrap_or_else(|| paths.data.join("kubernetes.svg"));
+        fs::write(&path, plot::draw(&outcomes)?)?;
+        eprintln!("the plot is in {}", path.display());
+    } else if failures.is_empty() {
+        return Err("only ios-as-etcd and etcd can take the load of Kubernetes".into());
+    }
+    if failures.is_empty() { Ok(()) } else { Err(format!("failed:\n  {}", failures.join("\n  ")).into()) }
+}
+
+async fn measure(options: &Options, length: Duration, system: System, paths: &Paths) -> Result<Outcome, BoxError> {
+    let mut servers = Servers::new(&paths.data)?;
+    let (title, members) = start_etcd_api(system, &mut servers, paths).await?;
+    await_leader(&mut servers, &members).await?;
+    let run = Arc::new(Run {
+        options: options.clone(),
+        length,
+        members,
+        created_at: Instant::now(),
+        // An API server gives a request one minute.
+        client: Client::new(members, Duration::from_secs(60))?,
+        bulk_client: Client::new(members, Duration::from_secs(300))?,
+        objects: Objects::new(options),
+        stats: Mutex::default(),
+    });
+    // These tasks end when the set is dropped.
+    let mut background = JoinSet::new();
+    for member in 0..members.len() {
+        background.spawn(monitor::poll_member(run.clone(), member, system != System::Etcd));
+    }
+    let mut monitor = Monitor { run: run.clone(), servers, disk: Disk::containing(&paths.data)? };
+    let (preload, _) = monitor.observe(&format!("{title}, preload"), false, writes::preload(&run)).await?;
+
+    let (lease, revision) = (writes::grant_lease(&run).await?, reads::current_revision(&run).await?);
+    run.stats().begin_load(revision);
+    for api_server in 0..checker::API_SERVERS {
+        for kind in Kind::ALL {
+            background.spawn(watches::watch(run.clone(), api_server, kind, revision));
+        }
+    }
+    let start = Instant::now();
+    let mut readers = reads::spawn_periodic(&run, start);
+    let (load, samples) = monitor.observe(&title, options.kill, writes::generate(&run, start, lease)).await?;
+    while let Some(joined) = readers.join_next().await {
+        joined?;
+    }
+    monitor::await_restart(&run).await;
+    let events = watches::drain(&run).await?;
+    let stats = std::mem::take(&mut *run.stats());
+    let retries = run.client.retries() + run.bulk_client.retries();
+    let object_bytes = run.objects.bytes() + stats.leased_events * Kind::Event.bytes();
+    Ok(Outcome { title, preload, load, samples, stats, events, retries, object_bytes })
+}

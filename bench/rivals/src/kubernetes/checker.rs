@@ -1,0 +1,153 @@
+//! Checks the events of watches.
+//!
+//! After the preload, each revision changes exactly one watched key. So an API server must see each revision once, on
+//! one of its watches. This also covers writes whose answers were lost.
+
+use crate::etcd::messages::Event;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+pub const API_SERVERS: usize = 3;
+
+/// Numbers of events that one API server did not get as it should.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Faults {
+    pub lost: u64,
+    pub duplicated: u64,
+    /// They came after a later event or progress notification of their watch.
+    pub reordered: u64,
+    /// They lack `prev_kv`, or their key is not that of the write with their revision.
+    pub wrong: u64,
+}
+
+#[derive(Clone, Default)]
+struct Revision {
+    /// The hash of the key of the acknowledged write.
+    written: Option<u32>,
+    /// The hash of the key in the event that each API server got.
+    seen: [Option<u32>; API_SERVERS],
+}
+
+#[derive(Default)]
+pub struct Checker {
+    /// The revision after which the watches start.
+    base: i64,
+    revisions: Vec<Revision>,
+    faults: [Faults; API_SERVERS],
+}
+
+impl Checker {
+    pub fn new(base: i64) -> Self {
+        Self { base, ..Default::default() }
+    }
+
+    /// The highest revision of any write or event.
+    pub fn revision(&self) -> i64 {
+        self.base + self.revisions.len() as i64
+    }
+
+    pub fn record_write(&mut self, revision: i64, key: &[u8]) {
+        // If two writes got the same revision, no event can be right for both.
+        if self.entry(revision).and_then(|entry| entry.written.replace(hash(key))).is_some() {
+            self.faults.iter_mut().for_each(|faults| faults.lost += 1);
+        }
+    }
+
+    /// Records an event of a watch that had already reached the revision `reached`.
+    pub fn record_event(&mut self, api_server: usize, reached: i64, event: &Event) {
+        let entry = self.entry(event.kv.mod_revision);
+        let is_new = entry.is_some_and(|entry| entry.seen[api_server].replace(hash(&event.kv.key)).is_none());
+        let faults = &mut self.faults[api_server];
+        faults.duplicated += u64::from(!is_new);
+        faults.reordered += u64::from(is_new && event.kv.mod_revision <= reached);
+        faults.wrong += u64::from(event.kv.version != 1 && event.prev_kv.is_none());
+    }
+
+    /// The faults of each API server, if the store has ended at the revision `last`.
+    pub fn faults(&self, last: i64) -> [Faults; API_SERVERS] {
+        std::array::from_fn(|api_server| {
+            let mut faults = self.faults[api_server];
+            faults.lost += (last - self.revision()).max(0) as u64;
+            for Revision { written, seen } in &self.revisions {
+                faults.lost += u64::from(seen[api_server].is_none());
+                faults.wrong += u64::from(written.zip(seen[api_server]).is_some_and(|(written, seen)| written != seen));
+            }
+            faults
+        })
+    }
+
+    fn entry(&mut self, revision: i64) -> Option<&mut Revision> {
+        let index = usize::try_from(revision - self.base - 1).ok()?;
+        self.revisions.resize(self.revisions.len().max(index + 1), Revision::default());
+        self.revisions.get_mut(index)
+    }
+}
+
+fn hash(key: &[u8]) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::etcd::messages::KeyValue;
+
+    fn update(mod_revision: i64, key: &'static str) -> Event {
+        let kv = KeyValue { key: key.into(), mod_revision, version: 2, ..Default::default() };
+        Event { kv, prev_kv: Some(KeyValue::default()) }
+    }
+
+    /// Lost, duplicated, reordered and wrong events of one watch. Of the writes 11 to 13, only 11 was acknowledged.
+    fn check(events: &[Event]) -> [u64; 4] {
+        let (mut checker, mut reached) = (Checker::new(10), 10);
+        checker.record_write(11, b"a");
+        for event in events {
+            checker.record_event(0, reached, event);
+            reached = reached.max(event.kv.mod_revision);
+        }
+        let [Faults { lost, duplicated, reordered, wrong }, other, _] = checker.faults(13);
+        assert_eq!(other, Faults { lost: 3, ..Default::default() }, "each API server needs its own events");
+        [lost, duplicated, reordered, wrong]
+    }
+
+    fn check_revisions(revisions: &[i64]) -> [u64; 4] {
+        check(&revisions.iter().map(|revision| update(*revision, "a")).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn each_revision_once_and_in_order_passes() {
+        assert_eq!(check_revisions(&[11, 12, 13]), [0; 4]);
+    }
+
+    #[test]
+    fn lost_events_are_found_anywhere() {
+        for revisions in [[12, 13], [11, 13], [11, 12]] {
+            assert_eq!(check_revisions(&revisions), [1, 0, 0, 0]);
+        }
+    }
+
+    #[test]
+    fn duplicated_and_reordered_events_are_found() {
+        assert_eq!(check_revisions(&[11, 12, 11, 13]), [0, 1, 0, 0]);
+        assert_eq!(check_revisions(&[10, 11, 12, 13]), [0, 1, 0, 0]);
+        assert_eq!(check_revisions(&[11, 13, 12]), [0, 0, 1, 0]);
+    }
+
+    #[test]
+    fn another_key_and_a_missing_previous_entry_are_wrong() {
+        assert_eq!(
+            check(&[update(11, "b"), Event { prev_kv: None, ..update(12, "a") }, update(13, "a")]),
+            [0, 0, 0, 2]
+        );
+    }
+
+    #[test]
+    fn two_writes_with_one_revision_lose_an_event() {
+        let mut checker = Checker::new(10);
+        checker.record_write(11, b"a");
+        checker.record_write(11, b"b");
+        checker.record_event(0, 10, &update(11, "b"));
+        assert_eq!(checker.faults(11)[0].lost, 1);
+    }
+}

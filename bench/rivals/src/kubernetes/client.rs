@@ -1,0 +1,65 @@
+//! A client that calls the members round robin, and retries at the next one.
+
+use crate::{BoxError, etcd};
+use prost::Message;
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status, client::Grpc, transport::Channel};
+
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+pub struct Client {
+    channels: Vec<Channel>,
+    /// The time for a call with all its retries.
+    timeout: Duration,
+    calls: AtomicUsize,
+    retries: AtomicUsize,
+}
+
+impl Client {
+    /// Connections are made when they are needed, and again after they break.
+    pub fn new(members: [SocketAddr; 3], timeout: Duration) -> Result<Self, BoxError> {
+        let channels = members.iter().map(|member| Ok(etcd::endpoint(*member)?.connect_lazy()));
+        let channels = channels.collect::<Result<_, BoxError>>()?;
+        Ok(Self { channels, timeout, calls: AtomicUsize::new(0), retries: AtomicUsize::new(0) })
+    }
+
+    /// The connection to a member, whose number wraps around. A page of a list is far above the default size limit.
+    pub fn member(&self, number: usize) -> Grpc<Channel> {
+        Grpc::new(self.channels[number % self.channels.len()].clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    pub fn retries(&self) -> usize {
+        self.retries.load(Relaxed)
+    }
+
+    pub async fn call<Q, A>(&self, method: &'static str, request: &Q) -> Result<A, Status>
+    where
+        Q: Message + Clone + 'static,
+        A: Message + Default + 'static,
+    {
+        let mut last_error = Status::deadline_exceeded("no answer");
+        let attempts = async {
+            let (mut member, mut backoff) = (self.calls.fetch_add(1, Relaxed), Duration::ZERO);
+            loop {
+                match etcd::call(&mut self.member(member), method, request.clone()).await {
+                    // A compacted revision does not come back.
+                    Err(error) if error.code() != Code::OutOfRange => last_error = error,
+                    outcome => return outcome,
+                }
+                self.retries.fetch_add(1, Relaxed);
+                // The first retry is immediate, because etcd's own client would have skipped a dead member.
+                if !backoff.is_zero() {
+                    sleep(backoff).await;
+                }
+                (member, backoff) = (member + 1, (backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF));
+            }
+        };
+        timeout(self.timeout, attempts).await.unwrap_or(Err(last_error))
+    }
+}

@@ -1,0 +1,98 @@
+//! The objects of Kubernetes. Their sizes are those of kube-apiserver 1.34. Keys and values are derived, not stored.
+
+use super::Options;
+use crate::etcd::messages::RangeRequest;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Heartbeat,
+    Node,
+    Pod,
+    Event,
+}
+
+impl Kind {
+    pub const ALL: [Kind; 4] = [Kind::Heartbeat, Kind::Node, Kind::Pod, Kind::Event];
+
+    /// The prefix of the keys, and the lengths of a key and a value.
+    fn layout(self) -> (&'static str, usize, usize) {
+        match self {
+            Kind::Heartbeat => ("/registry/leases/kube-node-lease/", 74, 567),
+            Kind::Node => ("/registry/minions/", 59, 5115),
+            Kind::Pod => ("/registry/pods/", 43, 3674),
+            Kind::Event => ("/registry/events/", 62, 554),
+        }
+    }
+
+    /// The size of a key with its value.
+    pub fn bytes(self) -> u64 {
+        (self.layout().1 + self.layout().2) as u64
+    }
+
+    /// A request for all objects of this kind.
+    pub fn range(self) -> RangeRequest {
+        let prefix = self.layout().0;
+        // '0' follows '/'.
+        let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
+        RangeRequest { key: prefix.into(), range_end, ..Default::default() }
+    }
+
+    pub fn key(self, id: u64) -> Vec<u8> {
+        let (prefix, length, _) = self.layout();
+        // Real names have random parts, so writes do not arrive in the order of the keys.
+        let mut key = format!("{prefix}{:016x}", id.wrapping_mul(0x9e37_79b9_7f4a_7c15)).into_bytes();
+        key.resize(length, b'x');
+        key
+    }
+
+    /// Random bytes that depend on the object. Its versions differ in three places; the first holds `sent_at`.
+    pub fn value(self, id: u64, version: u64, sent_at: Duration) -> Vec<u8> {
+        let length = self.layout().2;
+        let mut value = vec![0; length];
+        let mut random = fastrand::Rng::with_seed(id << 2 | self as u64).fork();
+        random.fill(&mut value);
+        let mut changes = fastrand::Rng::with_seed(random.u64(..) ^ version);
+        for at in [length / 3, length - 40] {
+            changes.fill(&mut value[at..at + 8]);
+        }
+        value[..8].copy_from_slice(&(sent_at.as_micros() as u64).to_le_bytes());
+        value
+    }
+}
+
+/// The time in a value that [`Kind::value`] made.
+pub fn sent_at(value: &[u8]) -> Option<Duration> {
+    Some(Duration::from_micros(u64::from_le_bytes(*value.first_chunk()?)))
+}
+
+/// What the client knows of an object.
+#[derive(Default)]
+pub struct Object {
+    /// Determines the key. A pod that replaces another has a new one.
+    pub id: u64,
+    /// The number of writes so far.
+    pub version: u64,
+    /// The revision of the last write, or 0 if the object does not exist.
+    pub revision: i64,
+}
+
+/// All objects except events, which are never touched again. A write locks its object, so only intended compares fail.
+pub struct Objects([Vec<Mutex<Object>>; 4]);
+
+impl Objects {
+    pub fn new(options: &Options) -> Self {
+        let nodes = if options.no_node_objects { 0 } else { options.nodes };
+        let counts = [options.nodes, nodes, options.pods.unwrap_or(10 * options.nodes), 0];
+        Self(counts.map(|count| (0..count).map(|id| Mutex::new(Object { id, ..Default::default() })).collect()))
+    }
+
+    pub fn of(&self, kind: Kind) -> &[Mutex<Object>] {
+        &self.0[kind as usize]
+    }
+
+    pub fn bytes(&self) -> u64 {
+        Kind::ALL.iter().map(|kind| self.of(*kind).len() as u64 * kind.bytes()).sum()
+    }
+}

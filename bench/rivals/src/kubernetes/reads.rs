@@ -1,0 +1,141 @@
+//! Everything that an API server does besides writes and watches: gets, counts, compactions and a list.
+
+use super::{Run, objects::Kind};
+use crate::{
+    BoxError,
+    etcd::{RANGE, messages::*},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+use tonic::{Code, Status};
+
+const PAGE: i64 = 10_000;
+const COUNT_SECONDS: u32 = 60;
+const COMPACTION_SECONDS: u32 = 300;
+/// Early enough that a run of ten minutes has a second compaction, which is the first to find old versions.
+const FIRST_COMPACTION_SECONDS: u32 = 120;
+
+/// A request for the heartbeat of a node. Revision 0 is the current one.
+pub fn heartbeat(node: u64, revision: i64) -> RangeRequest {
+    RangeRequest { key: Kind::Heartbeat.key(node), revision, ..Default::default() }
+}
+
+async fn read_heartbeat(run: &Run, node: u64, revision: i64) -> Result<RangeResponse, Status> {
+    let found: RangeResponse = run.client.call(RANGE, &heartbeat(node, revision)).await?;
+    if found.kvs.len() == 1 { Ok(found) } else { Err(Status::data_loss("a heartbeat is missing")) }
+}
+
+pub async fn current_revision(run: &Run) -> Result<i64, Status> {
+    Ok(read_heartbeat(run, 0, 0).await?.header.revision)
+}
+
+pub async fn get(run: Arc<Run>, node: u64, due: Instant) {
+    let before = run.stats().in_progress;
+    match read_heartbeat(&run, node, 0).await {
+        Ok(_) => run.stats().record_get(before, due.elapsed()),
+        Err(error) => run.stats().fail("gets that failed for good", error),
+    }
+}
+
+/// Starts the tasks that follow the clock. They end with the run, or with the call that is then in progress.
+pub fn spawn_periodic(run: &Arc<Run>, start: Instant) -> JoinSet<()> {
+    async fn checked(run: Arc<Run>, check: &'static str, task: impl Future<Output = Result<(), BoxError>>) {
+        if let Err(error) = task.await {
+            run.stats().fail(check, error);
+        }
+    }
+    let mut tasks = JoinSet::new();
+    tasks.spawn(checked(run.clone(), "failed counts", count(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed compactions", compact(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed lists", list(run.clone(), start)));
+    tasks.spawn(checked(run.clone(), "failed reads of an old revision", read_old_revision(run.clone(), start)));
+    tasks
+}
+
+/// Waits until `due`. Returns false at once if the run is over by then.
+async fn wait_within(run: &Run, start: Instant, due: Instant) -> bool {
+    let is_within = due.max(Instant::now()) < start + run.length;
+    if is_within {
+        sleep_until(due).await;
+    }
+    is_within
+}
+
+async fn count(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+    let mut due = start + run.scaled(COUNT_SECONDS) / 2;
+    while wait_within(&run, start, due).await {
+        for kind in Kind::ALL {
+            let request = RangeRequest { count_only: true, ..kind.range() };
+            let RangeResponse { count, .. } = run.bulk_client.call(RANGE, &request).await?;
+            if matches!(kind, Kind::Heartbeat | Kind::Node) && count != run.objects.of(kind).len() as i64 {
+                return Err(format!("{count} objects of the kind {kind:?}").into());
+            }
+        }
+        due += run.scaled(COUNT_SECONDS);
+    }
+    Ok(())
+}
+
+/// Compacts to the revision of the previous tick, as Kubernetes does.
+async fn compact(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+    let mut revision = run.stats().checker.revision();
+    let mut due = start + run.scaled(FIRST_COMPACTION_SECONDS);
+    while wait_within(&run, start, due).await {
+        // `physical` delays the answer until the work is done, which tells which gets ran beside it.
+        let request = CompactionRequest { revision, physical: true };
+        (revision, due) = (run.stats().checker.revision(), Instant::now() + run.scaled(COMPACTION_SECONDS));
+        run.stats().in_progress.compaction = true;
+        let outcome = run.bulk_client.call::<_, ()>("/etcdserverpb.KV/Compact", &request).await;
+        // The other members may need longer.
+        sleep(Duration::from_secs(1)).await;
+        run.stats().in_progress.compaction = false;
+        // After a retry or an automatic compaction, the revision is compacted already.
+        outcome.or_else(|error| if error.code() == Code::OutOfRange { Ok(()) } else { Err(error) })?;
+    }
+    Ok(())
+}
+
+async fn list(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+    sleep_until(start + run.length * 3 / 10).await;
+    let started_at = Instant::now();
+    run.stats().in_progress.list = true;
+    let outcome = list_all_kinds(&run).await;
+    let mut stats = run.stats();
+    (stats.in_progress.list, stats.list_time) = (false, outcome.is_ok().then(|| started_at.elapsed()));
+    outcome
+}
+
+async fn list_all_kinds(run: &Run) -> Result<(), BoxError> {
+    let mut revision = 0;
+    for kind in Kind::ALL {
+        let (mut request, mut missing) = (RangeRequest { limit: PAGE, revision, ..kind.range() }, None);
+        loop {
+            let page: RangeResponse = run.bulk_client.call(RANGE, &request).await?;
+            if revision == 0 {
+                (revision, request.revision) = (page.header.revision, page.header.revision);
+            }
+            *missing.get_or_insert(page.count) -= page.kvs.len() as i64;
+            match page.kvs.last() {
+                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat(),
+                _ if missing == Some(0) => break,
+                _ => {
+                    return Err(format!("the pages of the kind {kind:?} do not add up to the first one's count").into());
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// At the end, reads the revision of one compaction interval ago.
+async fn read_old_revision(run: Arc<Run>, start: Instant) -> Result<(), BoxError> {
+    sleep_until(start + run.length - run.scaled(COMPACTION_SECONDS)).await;
+    let revision = run.stats().checker.revision();
+    sleep_until(start + run.length).await;
+    read_heartbeat(&run, 0, revision).await?;
+    run.stats().has_read_old_revision = true;
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! The watches of the API servers. As in Kubernetes, each kind has a stream of its own.
+
+use super::{
+    Run,
+    checker::{API_SERVERS, Faults},
+    objects::{Kind, sent_at},
+    reads,
+};
+use crate::{
+    BoxError,
+    etcd::{self, messages::*},
+};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio_stream::{StreamExt, wrappers::IntervalStream};
+use tonic::{Request, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic_prost::ProstCodec;
+
+/// With four kinds, an API server sends ten progress requests a second.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Missing events are lost if none of them arrives for this long.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Watches a kind after `revision`, for ever. If the stream ends, it resumes at the next member.
+pub async fn watch(run: Arc<Run>, api_server: usize, kind: Kind, mut revision: i64) {
+    for member in run.members.into_iter().cycle().skip(api_server + kind as usize) {
+        // Whatever the reason for the end, the checker decides whether harm was done.
+        let _ = follow(&run, member, api_server, kind, &mut revision).await;
+        run.stats().resumed_watches += 1;
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn follow(
+    run: &Run,
+    member: SocketAddr,
+    api_server: usize,
+    kind: Kind,
+    revision: &mut i64,
+) -> Result<(), BoxError> {
+    let RangeRequest { key, range_end, .. } = kind.range();
+    let create = Some(WatchCreateRequest { key, range_end, start_revision: *revision + 1, prev_kv: true });
+    let mut ticks = interval(PROGRESS_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let progress = IntervalStream::new(ticks).map(|_| WatchRequest { create: None, progress: Some(()) });
+    let requests = Request::new(tokio_stream::once(WatchRequest { create, progress: None }).chain(progress));
+    let mut grpc = Grpc::new(etcd::endpoint(member)?.connect().await?).max_decoding_message_size(usize::MAX);
+    grpc.ready().await?;
+    let method = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+    let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
+    let mut answers = grpc.streaming(requests, method, codec).await?.into_inner();
+    while let Some(answer) = answers.message().await? {
+        if answer.canceled {
+            // The events before a compaction will be counted as lost.
+            *revision = (answer.compact_revision - 1).max(*revision);
+            break;
+        }
+        if answer.events.is_empty() && !answer.created {
+            *revision = answer.header.revision.max(*revision);
+        }
+        let (now, mut stats) = (run.created_at.elapsed(), run.stats());
+        for event in &answer.events {
+            stats.checker.record_event(api_server, *revision, event);
+            *revision = event.kv.mod_revision.max(*revision);
+            if let Some(sent_at) = sent_at(&event.kv.value) {
+                stats.watch_lag.record(now.saturating_sub(sent_at));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits for the last events, and returns the faults of each API server.
+pub async fn drain(run: &Run) -> Result<[Faults; API_SERVERS], BoxError> {
+    let revision = reads::current_revision(run).await?;
+    let (mut fewest_lost, mut progress_at) = (u64::MAX, Instant::now());
+    loop {
+        let faults = run.stats().checker.faults(revision);
+        let lost = faults.iter().map(|faults| faults.lost).sum();
+        if lost < fewest_lost {
+            (fewest_lost, progress_at) = (lost, Instant::now());
+        }
+        if lost == 0 || progress_at.elapsed() > DRAIN_TIMEOUT {
+            return Ok(faults);
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}

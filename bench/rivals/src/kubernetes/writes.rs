@@ -1,0 +1,211 @@
+//! The preload, and the stream of writes.
+
+use super::{
+    Rate, Run,
+    objects::{Kind, Object},
+    reads,
+    report::FAILED_WRITES,
+};
+use crate::{BoxError, etcd::messages::*};
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
+
+/// Objects in a transaction of the preload. etcd allows 128 operations and 1.5 MiB.
+const BATCH: usize = 100;
+const CONCURRENT_BATCHES: usize = 8;
+const CLOSED_LOOP_CLIENTS: u32 = 256;
+/// Bounds the memory of the open loop. A write that waits for its turn is late, and that counts as latency.
+const MAX_IN_FLIGHT: u32 = 4096;
+/// The number of pods whose lives are interleaved.
+const ACTIVE_PODS: usize = 500;
+/// `Compare.target` for the revision of the last modification.
+const MOD_REVISION: i32 = 2;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Step {
+    Put,
+    Event,
+    Delete,
+}
+
+/// The life of a pod. The last step creates its successor, so the number of pods stays the same.
+const POD_LIFE: [Step; 11] = {
+    use Step::*;
+    [Put, Event, Put, Event, Put, Event, Put, Event, Put, Delete, Put]
+};
+
+pub async fn preload(run: &Arc<Run>) -> Result<(), BoxError> {
+    let mut tasks = JoinSet::new();
+    for kind in Kind::ALL {
+        let count = run.objects.of(kind).len();
+        for first in (0..count).step_by(BATCH) {
+            if tasks.len() == CONCURRENT_BATCHES {
+                tasks.join_next().await.expect("there are tasks")??;
+            }
+            tasks.spawn(create_batch(run.clone(), kind, first..count.min(first + BATCH)));
+        }
+    }
+    tasks.join_all().await.into_iter().collect()
+}
+
+async fn create_batch(run: Arc<Run>, kind: Kind, ids: Range<usize>) -> Result<(), BoxError> {
+    let started_at = Instant::now();
+    let puts = ids.clone().map(|id| put(kind.key(id as u64), kind.value(id as u64, 0, Duration::ZERO), 0));
+    // The compare fails if an attempt without an answer has created the batch.
+    let (Ok(revision) | Err(KeyValue { mod_revision: revision, .. })) =
+        compare_and_swap(&run, &guarded(kind.key(ids.start as u64), 0, puts.collect())).await?;
+    for object in &run.objects.of(kind)[ids.clone()] {
+        object.lock().await.revision = revision;
+    }
+    run.stats().record_writes(ids.len() as u64, ids.len() as u64 * kind.bytes(), started_at.elapsed());
+    Ok(())
+}
+
+/// Grants the lease of all events. It outlasts the run, because the checker expects one event for each revision.
+pub async fn grant_lease(run: &Run) -> Result<i64, BoxError> {
+    let request = LeaseGrantRequest { ttl: 3600 + run.length.as_secs() as i64 };
+    let granted: LeaseGrantResponse = run.client.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
+    Ok(granted.id)
+}
+
+/// Sends writes and gets for the length of the run, and waits for their answers.
+pub async fn generate(run: &Arc<Run>, start: Instant, lease: i64) -> Result<(), BoxError> {
+    let heartbeats = f64::from(run.options.heartbeats) / 100.0;
+    let nodes = if run.options.no_node_objects { 0.0 } else { heartbeats / 30.0 };
+    let rate = run.options.rate.unwrap_or(Rate::PerSecond(run.options.nodes as f64 / 10.0 / heartbeats));
+    let limit = if matches!(rate, Rate::Highest) { CLOSED_LOOP_CLIENTS } else { MAX_IN_FLIGHT };
+    let in_flight = Arc::new(Semaphore::new(limit as usize));
+    // All systems get the same sequence.
+    let mut random = fastrand::Rng::with_seed(1);
+    let (mut turns, mut woke_at, mut tasks) = ([0; 4], start, JoinSet::new());
+    for number in 0_u64.. {
+        let permit = in_flight.clone().acquire_owned().await?;
+        let due = match rate {
+            Rate::PerSecond(rate) => start + Duration::from_secs_f64(number as f64 / rate),
+            Rate::Highest => Instant::now(),
+        };
+        if due > Instant::now() {
+            sleep_until(due).await;
+            woke_at = Instant::now();
+        }
+        if start.elapsed() >= run.length {
+            break;
+        }
+        // The timer is late by a millisecond or so, which is not the servers' latency.
+        let due = due.max(woke_at);
+        let kind = match random.f64() {
+            share if share < heartbeats => Kind::Heartbeat,
+            share if share < heartbeats + nodes => Kind::Node,
+            _ => Kind::Pod,
+        };
+        let write = Write { kind, turn: turns[kind as usize], is_stale: random.u8(..100) == 0, lease };
+        turns[kind as usize] += 1;
+        if number % 20 == 0 {
+            tasks.spawn(reads::get(run.clone(), random.u64(..run.options.nodes), due));
+        }
+        let run = run.clone();
+        tasks.spawn(async move {
+            match write.perform(&run).await {
+                Ok(bytes) => run.stats().record_writes(1, bytes, due.elapsed()),
+                Err(error) => run.stats().fail(FAILED_WRITES, error),
+            }
+            drop(permit);
+        });
+        while tasks.try_join_next().transpose()?.is_some() {}
+    }
+    tasks.join_all().await;
+    Ok(())
+}
+
+struct Write {
+    kind: Kind,
+    /// The number of earlier writes of this kind. It selects the object.
+    turn: usize,
+    /// Whether the first compare is to fail, as if an API server's cache were behind.
+    is_stale: bool,
+    lease: i64,
+}
+
+impl Write {
+    /// Returns the number of bytes put.
+    async fn perform(&self, run: &Run) -> Result<u64, BoxError> {
+        let objects = run.objects.of(self.kind);
+        if self.kind != Kind::Pod {
+            return self.send(run, self.kind, &mut *objects[self.turn % objects.len()].lock().await, Step::Put).await;
+        }
+        let index =
+            (self.turn / (ACTIVE_PODS * POD_LIFE.len()) * ACTIVE_PODS + self.turn % ACTIVE_PODS) % objects.len();
+        let mut pod = objects[index].lock().await;
+        // Pods begin at different steps, so that the mix is steady. None begins with the last, because all exist.
+        let step = POD_LIFE[(pod.version as usize + index % (POD_LIFE.len() - 1)) % POD_LIFE.len()];
+        if step == Step::Event {
+            pod.version += 1;
+            let mut event = Object { id: self.turn as u64, ..Default::default() };
+            return self.send(run, Kind::Event, &mut event, step).await;
+        }
+        let bytes = self.send(run, Kind::Pod, &mut pod, step).await?;
+        if step == Step::Delete {
+            pod.id += objects.len() as u64;
+        }
+        Ok(bytes)
+    }
+
+    async fn send(&self, run: &Run, kind: Kind, object: &mut Object, step: Step) -> Result<u64, BoxError> {
+        object.version += 1;
+        let key = kind.key(object.id);
+        let operation = if step == Step::Delete {
+            RequestOp { delete: Some(DeleteRangeRequest { key: key.clone() }), ..Default::default() }
+        } else {
+            let value = kind.value(object.id, object.version, run.created_at.elapsed());
+            put(key.clone(), value, if step == Step::Event { self.lease } else { 0 })
+        };
+        let mut request = guarded(key.clone(), (object.revision - i64::from(self.is_stale)).abs(), vec![operation]);
+        let revision = loop {
+            let current = match compare_and_swap(run, &request).await? {
+                Ok(revision) => break revision,
+                Err(current) => current,
+            };
+            // An attempt without an answer may have been applied.
+            if request.success[0].put.as_ref().map_or(current.mod_revision == 0, |put| put.value == current.value) {
+                break current.mod_revision;
+            }
+            if current.mod_revision != object.revision {
+                let detail = format!("revision {} instead of {}", current.mod_revision, object.revision);
+                run.stats().fail("objects that differ from their last acknowledged write", detail);
+            }
+            if request.compare[0].mod_revision.replace(current.mod_revision) == Some(current.mod_revision) {
+                return Err("a true compare has failed".into());
+            }
+        };
+        object.revision = if step == Step::Delete { 0 } else { revision };
+        let mut stats = run.stats();
+        stats.checker.record_write(revision, &key);
+        stats.leased_events += u64::from(step == Step::Event);
+        Ok(if step == Step::Delete { 0 } else { kind.bytes() })
+    }
+}
+
+fn put(key: Vec<u8>, value: Vec<u8>, lease: i64) -> RequestOp {
+    RequestOp { put: Some(PutRequest { key, value, lease }), ..Default::default() }
+}
+
+/// `Txn(mod_revision = revision; success; else Range)`.
+fn guarded(key: Vec<u8>, revision: i64, success: Vec<RequestOp>) -> TxnRequest {
+    let range = Some(RangeRequest { key: key.clone(), ..Default::default() });
+    let compare = vec![Compare { target: MOD_REVISION, key, mod_revision: Some(revision) }];
+    TxnRequest { compare, success, failure: vec![RequestOp { range, ..Default::default() }] }
+}
+
+/// Returns the revision of the write, or else the current entry, which is empty if the key does not exist.
+async fn compare_and_swap(run: &Run, request: &TxnRequest) -> Result<Result<i64, KeyValue>, BoxError> {
+    let mut answer: TxnResponse = run.client.call("/etcdserverpb.KV/Txn", request).await?;
+    if answer.succeeded {
+        return Ok(Ok(answer.header.revision));
+    }
+    let mut range = answer.responses.pop().and_then(|response| response.range).ok_or("an answer lacks its range")?;
+    Ok(Err(range.kvs.pop().unwrap_or_default()))
+}
