@@ -18,6 +18,7 @@ mod etcd_import;
 mod etcd_python;
 mod etcdctl;
 mod http_clients;
+mod kubernetes;
 mod mounts;
 mod ownership;
 mod power_loss;
