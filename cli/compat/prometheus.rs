@@ -1,7 +1,13 @@
 //! Checks a real member's metrics and the alert rules with Prometheus's own tools.
 
 use crate::{
-    fixture::{Cluster, Process, assert_success, http::get, pages::alert_of, unique_loopback_address},
+    etcd_import::Etcd,
+    fixture::{
+        Cluster, Process, assert_success,
+        http::{ask, complete_metrics, exchange, get},
+        pages::alert_of,
+        unique_loopback_address,
+    },
     tools::tool,
 };
 use serde_json::json;
@@ -110,9 +116,29 @@ fn each_alert_fires_only_while_its_condition_holds() {
 #[test]
 fn promtool_accepts_metrics_and_rules() {
     let page = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&page, metrics_of_a_member()).unwrap();
+    fs::write(&page, complete_metrics()).unwrap();
     let output = tool("promtool").args(["check", "metrics"]).stdin(File::open(&page).unwrap()).output().unwrap();
     assert_success(&output);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_success(&tool("promtool").args(["check", "rules", RULES]).output().unwrap());
+}
+
+/// Alerts select series by name and labels, so both must be spelled as in etcd.
+#[test]
+fn series_with_the_names_of_etcd_exist_in_etcd() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    for path in ["kv/put", "lease/keepalive", "lease/revoke", "maintenance/snapshot"] {
+        ask(cluster.etcd_address(0), &format!("POST /v3/{path}"), "", b"{}");
+    }
+    let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
+    // With HTTP/1.0, no chunk header interrupts a line.
+    let [ours, theirs] = [cluster.etcd_address(0), etcd.address.parse().unwrap()]
+        .map(|address| exchange(address, b"GET /metrics HTTP/1.0\r\n\r\n"));
+    // The buckets differ, and etcd measures the duration of calls only on request.
+    let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
+    let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
+    let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();
+    let unknown: Vec<_> = series.iter().filter(|series| !theirs.contains(&format!("\n{series} "))).collect();
+    assert!(unknown.is_empty() && series.len() > 20, "{unknown:?} of {series:?}");
 }

@@ -27,7 +27,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Fault, Input, Node, Note, OpId, Output, Span, Time,
-    message::{ClientResponse, Host, Refusal, Report},
+    message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
 };
@@ -344,6 +344,9 @@ impl<S: Service> EventLoop<S> {
         let mut members_changed = false;
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
+            if let Output::Send { to, message: PeerMessage::Heartbeat { view, round, .. } } = &output {
+                self.peers.traffic.heartbeat_sent(now, *to, *view, *round);
+            }
             match output {
                 Output::Send { to, message } => match encoder.encode(&message) {
                     Ok(chunks) => self.peers.send(now, to, chunks, message.is_bulk()),

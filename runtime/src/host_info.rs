@@ -8,7 +8,7 @@ use crate::{
     metrics::{Counter, Registry, seconds},
 };
 use iosdb_core::{
-    NodeId, Note, Output, Time,
+    NodeId, Note, Output, Time, View,
     message::{Host, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
@@ -91,19 +91,24 @@ pub(crate) struct HostInfo {
 
 /// Counts the elections that this member takes part in after an election timeout. Such elections begin with a pre-vote.
 /// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
-/// count.
+/// count. Changes of leader, whatever their cause, are counted apart.
 pub(crate) struct ElectionCounter {
     leader_timed_out: bool,
     /// The times of the most recent elections.
     times: VecDeque<Time>,
     total: Counter,
+    /// The last view in which this member has led, or has acknowledged a heartbeat.
+    led_view: Option<View>,
+    leader_changes: Counter,
 }
 
 impl ElectionCounter {
     pub(crate) fn new(registry: &Registry) -> Self {
         let help = "Elections that began with an election timeout. Leadership transfers and orderly stops do not count";
         let total = registry.counter("ios_unplanned_elections_total", help);
-        Self { leader_timed_out: false, times: VecDeque::new(), total }
+        let help = "Leaders that this member has seen take office, itself and the first one included";
+        let leader_changes = registry.counter("etcd_server_leader_changes_seen_total", help);
+        Self { leader_timed_out: false, times: VecDeque::new(), total, led_view: None, leader_changes }
     }
 
     /// Inspects one output of the node, to detect elections.
@@ -114,7 +119,14 @@ impl ElectionCounter {
             | Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
                 self.leader_timed_out = true;
             }
-            Output::Note(Note::Leading { .. }) | Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {
+            Output::Note(Note::Leading { view, .. })
+            | Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
+                // A leader that only renews its view has stayed in office.
+                let is_change = |old: View| old.node != view.node || (old != *view && self.leader_timed_out);
+                if self.led_view.is_none_or(is_change) {
+                    self.leader_changes.inc();
+                }
+                self.led_view = Some(*view);
                 self.leader_timed_out = false;
             }
             Output::Note(Note::Promised { .. }) if self.leader_timed_out => self.record(now),

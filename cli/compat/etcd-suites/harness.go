@@ -365,9 +365,6 @@ func (m *member) DropConnections() {
 var metrics = map[string]string{
 	"etcd_debugging_mvcc_watcher_total":          "ios_etcd_watches",
 	"etcd_debugging_mvcc_db_total_size_in_bytes": "ios_state_bytes",
-	"etcd_mvcc_db_total_size_in_bytes":           "ios_state_bytes",
-	"etcd_mvcc_db_total_size_in_use_in_bytes":    "ios_state_bytes",
-	"etcd_server_quota_backend_bytes":            "ios_state_quota_bytes",
 }
 
 // Metric reads a metric by its name in etcd.

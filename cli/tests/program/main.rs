@@ -26,6 +26,7 @@ mod doctor;
 mod addresses;
 mod ownership;
 mod etcd_import;
+mod etcd_metrics;
 mod etcd_watch;
 mod http;
 mod inspect;

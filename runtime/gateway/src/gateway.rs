@@ -2,6 +2,7 @@
 
 use crate::{
     browsers::AllowedHosts,
+    call_counts::{CallCounts, StartedCall},
     calls::{CallEvent, CallOutput, Calls},
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
@@ -62,7 +63,7 @@ pub struct Gateway {
     closed_connections: Vec<(ConnectionId, String)>,
     calls: Calls,
     shared_replies: SharedReplies,
-    stream_by_call: BTreeMap<CallId, StreamId>,
+    stream_by_call: BTreeMap<CallId, (StreamId, StartedCall)>,
     call_by_stream: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
@@ -72,6 +73,7 @@ pub struct Gateway {
     in_flight_counts: BTreeMap<ConnectionId, usize>,
     response_counts: BTreeMap<u16, u64>,
     refused_calls: u64,
+    call_counts: CallCounts,
 }
 
 impl Gateway {
@@ -99,6 +101,7 @@ impl Gateway {
             in_flight_counts: BTreeMap::new(),
             response_counts: BTreeMap::new(),
             refused_calls: 0,
+            call_counts: CallCounts::new(),
         }
     }
 
@@ -251,6 +254,10 @@ impl Gateway {
         self.refused_calls
     }
 
+    pub fn call_counts(&self) -> &CallCounts {
+        &self.call_counts
+    }
+
     /// Takes the names of the fields of [`Limits`] at which work was split, deferred or refused.
     pub fn take_reached_limits(&mut self) -> BTreeSet<&'static str> {
         self.reached_limits.take()
@@ -265,7 +272,7 @@ impl Gateway {
     /// The share of each connection in [`Gateway::memory`].
     pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
         let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
-        for (call, stream) in &self.stream_by_call {
+        for (call, (stream, _)) in &self.stream_by_call {
             *shares.entry(stream.connection).or_default() += self.calls.memory_of(*call);
         }
         shares
@@ -366,6 +373,7 @@ impl Gateway {
     /// The part of [`Gateway::turn`] that needs no member status. The driver calls it directly while the member is
     /// starting. During that time, calls are refused, and HTTP/2 connections are closed.
     pub fn turn_while_starting(&mut self, now: Time) {
+        self.call_counts.now = now;
         let mut budget = DECOMPRESSED_BYTES_PER_TURN;
         loop {
             self.decompress(&mut budget);
@@ -454,7 +462,7 @@ impl Gateway {
 
     fn cancel(&mut self, stream: StreamId) {
         if let Some(call) = self.call_by_stream.get(&stream).copied() {
-            self.detach(call);
+            self.detach(call, Some(&error::CANCELLED));
             self.calls.cancel(call);
         } else if self.unanswered_requests.remove(&stream) {
             self.decrement_in_flight(stream.connection);
@@ -478,7 +486,10 @@ impl Gateway {
                 let caller = self.caller_of(connection, user_agent.as_ref());
                 self.open(stream_id(stream), &path, caller, needs_leader);
             }
-            Event::Message { stream, message } => self.deliver(stream_id(stream), CallEvent::Message(message)),
+            Event::Message { stream, message } => {
+                self.call_counts.received_bytes += message.len() as u64;
+                self.deliver(stream_id(stream), CallEvent::Message(message));
+            }
             Event::End { stream } => self.deliver(stream_id(stream), CallEvent::EndOfMessages),
             Event::Cancel { stream } => self.cancel(stream_id(stream)),
             Event::ReplyConsumed { stream, bytes } => {
@@ -510,6 +521,7 @@ impl Gateway {
     fn open(&mut self, stream: StreamId, path: &str, caller: Caller, needs_leader: bool) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
+        let started = self.call_counts.start(path);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
         } else if self.reached_limits.record("calls_max", self.calls.len() >= self.limits.calls_max)
@@ -520,13 +532,14 @@ impl Gateway {
             error::NO_LEADER
         } else if let Some(serve) = services::find(path) {
             let call = self.calls.start(caller, needs_leader, serve);
-            self.stream_by_call.insert(call, stream);
+            self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
             *self.in_flight_counts.entry(stream.connection).or_default() += 1;
             return;
         } else {
             services::refusal(path)
         };
+        self.call_counts.end(started, Some(&refusal));
         self.finish(stream, Err(refusal));
     }
 
@@ -542,16 +555,17 @@ impl Gateway {
         for output in self.calls.take_outputs() {
             match output {
                 CallOutput::Message(call, message) => {
-                    let Some(StreamId { connection, number }) = self.stream_by_call.get(&call).copied() else {
+                    let Some((StreamId { connection, number }, _)) = self.stream_by_call.get(&call).copied() else {
                         continue;
                     };
+                    self.call_counts.sent_bytes += message.len() as u64;
                     if let Some(protocol) = self.connections.get_mut(&connection).and_then(Connection::protocol_mut) {
                         protocol.send(number, message, &mut self.shared_replies);
                         self.active_connections.insert(connection);
                     }
                 }
                 CallOutput::End(call, result) => {
-                    if let Some(stream) = self.detach(call) {
+                    if let Some(stream) = self.detach(call, result.as_ref().err()) {
                         self.finish(stream, result);
                     }
                 }
@@ -569,9 +583,10 @@ impl Gateway {
         }
     }
 
-    /// Detaches a call from its stream.
-    fn detach(&mut self, call: CallId) -> Option<StreamId> {
-        let stream = self.stream_by_call.remove(&call)?;
+    /// Detaches a call from its stream, and counts it as ended.
+    fn detach(&mut self, call: CallId, error: Option<&error::Error>) -> Option<StreamId> {
+        let (stream, started) = self.stream_by_call.remove(&call)?;
+        self.call_counts.end(started, error);
         self.call_by_stream.remove(&stream);
         self.decrement_in_flight(stream.connection);
         Some(stream)

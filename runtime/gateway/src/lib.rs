@@ -39,6 +39,7 @@
 pub mod messages;
 mod authority;
 pub mod browsers;
+mod call_counts;
 mod calls;
 mod code;
 pub mod client;
@@ -62,6 +63,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use call_counts::{CODE_COUNT, CallCounts, MethodCounts};
 pub use calls::REQUEST_TIMEOUT;
 pub use code::Code;
 pub use compaction::{CompactionCause, Retention};
@@ -71,5 +73,5 @@ pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;
 pub use limits::Limits;
 pub use services::METHODS;
-pub use status::MemberStatus;
+pub use status::{MemberStatus, member_id};
 pub use version::Version;

@@ -35,6 +35,6 @@ impl MemberStatus {
 }
 
 /// The id by which etcd clients know a member. It is the node id plus one, because they treat 0 as "no member".
-pub(crate) fn member_id(node: NodeId) -> u64 {
+pub fn member_id(node: NodeId) -> u64 {
     u64::from(node.0) + 1
 }

@@ -29,7 +29,7 @@ pub(crate) use sync_times::SyncTimes;
 use crate::{
     conditions::STALL_TIMEOUT,
     directory::Directory,
-    metrics::{Gauge, Histogram, Registry, seconds},
+    metrics::{Gauge, Histogram, Registry, duration_histogram, seconds},
 };
 use health::DiskHealth;
 use iosdb_core::{DiskAction, DiskResult, FileId, OpId, ReadDisk, Span, Time, message::Storage};
@@ -51,7 +51,7 @@ use watch::{Watch, has_stalled};
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
-/// The result of an operation, and for a group commit its duration.
+/// The result of an operation, and for a write its duration.
 type Completion = (OpId, DiskResult, Option<Span>);
 
 /// The workers of a data directory and their outstanding operations.
@@ -66,6 +66,7 @@ pub(crate) struct Disk {
     health: Arc<DiskHealth>,
     times: SyncTimes,
     sync_duration: Histogram,
+    snapshot_write_duration: Histogram,
     pending_operations: Gauge,
     _watch: Watch,
 }
@@ -98,10 +99,16 @@ impl Disk {
         let existing_files = files.into_iter().map(|(file, _)| file).collect();
         let files = Files::in_folder(directory.folder().clone(), persistence, existing_files);
         let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
-        let buckets = Histogram::new(sync_times::BOUNDS_US.map(|bound| seconds(Span::micros(bound))));
         let help = "Time to write and sync a group commit of log records. Every write waits for it";
+        let sync_duration = registry.declare("ios_disk_sync_duration_seconds", help, duration_histogram());
+        let help = "The same as `ios_disk_sync_duration_seconds`";
+        let sync_duration = registry.declare("etcd_disk_wal_fsync_duration_seconds", help, sync_duration);
+        let help = "Time to write and sync a block of a snapshot. No request waits for it";
+        let snapshot_write_duration =
+            registry.declare("etcd_disk_backend_commit_duration_seconds", help, duration_histogram());
         Ok(Self {
-            sync_duration: registry.declare("ios_disk_sync_duration_seconds", help, buckets),
+            sync_duration,
+            snapshot_write_duration,
             pending_operations: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
             layout: worker("disk-layout")?,
@@ -153,12 +160,16 @@ impl Disk {
     /// The next completed operation, if any.
     pub fn next_completion(&mut self, now: Time) -> Option<(OpId, DiskResult)> {
         let (op, result, duration) = self.completions.try_recv().ok()?;
-        if let Some(duration) = duration {
-            self.times.record(duration);
-            self.sync_duration.observe(seconds(duration));
-        }
         let position = self.outstanding.iter().position(|(other_op, _, _)| *other_op == op);
-        let (_, _, kind) = self.outstanding.remove(position.expect("a completed operation was submitted"));
+        let (_, file, kind) = self.outstanding.remove(position.expect("a completed operation was submitted"));
+        match (duration, file) {
+            (None, _) => {}
+            (Some(duration), FileId::Snapshot(_)) => self.snapshot_write_duration.observe(seconds(duration)),
+            (Some(duration), FileId::Identity | FileId::Segment(_)) => {
+                self.times.record(duration);
+                self.sync_duration.observe(seconds(duration));
+            }
+        }
         self.pending_operations.set(self.outstanding.len() as u64);
         let has_more = self.outstanding.iter().any(|(_, _, worker)| *worker == kind);
         self.worker(kind).busy_since = has_more.then_some(now);
@@ -197,7 +208,7 @@ impl Worker {
             while let Some((op, action)) = backlog.pop_front().or_else(|| queue.recv().ok()) {
                 let started_at = clock.now();
                 let Some(result) = perform_until_accepted(&files, &action, &queue, &mut backlog) else { return };
-                let duration = is_group_commit(&action).then(|| clock.now().since(started_at));
+                let duration = matches!(action, DiskAction::Write { .. }).then(|| clock.now().since(started_at));
                 // The event loop may have ended.
                 let delivered = completion_sender.send((op, result, duration)).is_ok() && waker.wake().is_ok();
                 if !delivered {

@@ -4,7 +4,7 @@ use crate::conditions::SLOW_SYNC;
 use iosdb_core::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
-pub(super) const BOUNDS_US: [u64; 14] =
+const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http::{Method, Request, Uri};
 use iosdb_core::message::Report;
 use iosdb_gateway::{
-    Scope, Version,
+    CallCounts, Scope, Version,
     browsers::{self, AllowedHosts},
 };
 
@@ -79,9 +79,9 @@ pub(super) fn route(
 }
 
 /// The page for a request with the route [`Route::Render`].
-pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, registry: &Registry) -> Response {
+pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, registry: &Registry) -> Response {
     match uri.path() {
-        "/metrics" => Response::text(200, registry.render(diagnostics)).with_content_type(metrics::CONTENT_TYPE),
+        "/metrics" => Response::text(200, registry.render(diagnostics, calls)).with_content_type(metrics::CONTENT_TYPE),
         "/health" => health(uri, &diagnostics.report),
         _ => probes::readyz(uri, &diagnostics.report),
     }

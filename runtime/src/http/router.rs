@@ -112,7 +112,8 @@ impl Router {
             self.reload_failures.inner().store(reload_failures, Ordering::Relaxed);
         }
         for (id, uri) in self.pending_pages.drain(..) {
-            gateway.respond_to(id, pages::render(&uri, diagnostics, &self.metrics).into_http());
+            let page = pages::render(&uri, diagnostics, gateway.call_counts(), &self.metrics);
+            gateway.respond_to(id, page.into_http());
         }
     }
 

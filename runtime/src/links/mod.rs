@@ -5,3 +5,4 @@ pub(crate) mod peers;
 mod reachability;
 #[cfg(test)]
 mod tests;
+mod traffic;

@@ -22,6 +22,8 @@ pub(super) enum LinkEvent {
 
 pub(super) struct PeerStream {
     pub(super) pipe: Pipe,
+    /// The bytes that the last [`PeerStream::read`] has read.
+    pub(super) last_read_bytes: usize,
     reader: LinkReader,
     /// The queued frames, each as a list of chunks.
     outbox: Outbox<Arc<[Bytes]>>,
@@ -29,7 +31,7 @@ pub(super) struct PeerStream {
 
 impl PeerStream {
     pub(super) fn new(pipe: Pipe, options: &Options) -> Self {
-        Self { pipe, reader: LinkReader::default(), outbox: Outbox::new(options) }
+        Self { pipe, last_read_bytes: 0, reader: LinkReader::default(), outbox: Outbox::new(options) }
     }
 
     /// Queues a control frame for the socket. Returns false if there is no room for it.
@@ -85,9 +87,10 @@ impl PeerStream {
         buffer: &mut ReadBuffer,
         events: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
-        let Self { pipe, reader, outbox } = self;
+        let Self { pipe, reader, outbox, .. } = self;
         let (mut acks_owed, mut transfer_reported) = (0, false);
-        let read = pipe.read_with_budget(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
+        let mut budget = usize::MAX;
+        let read = pipe.read_with_budget(None, &mut budget, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
                     Received::Message(message) => {
@@ -111,6 +114,7 @@ impl PeerStream {
             }
             Ok(())
         });
+        self.last_read_bytes = usize::MAX - budget;
         // A correct peer waits for the acknowledgements of its pieces, so only a peer that reads nothing can exceed
         // this limit.
         if self.pipe.queued() < 4 * UNSENT_BYTES_MAX {

@@ -20,6 +20,7 @@
 use super::{
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
+    traffic::Traffic,
 };
 use crate::{
     metrics::{self, Counter},
@@ -84,6 +85,7 @@ pub(crate) struct Peers {
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     dropped: Counter,
+    pub(crate) traffic: Traffic,
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
     setup_failure_log: LogLimiter,
@@ -145,6 +147,7 @@ impl Peers {
             io_batch: IoBatch::with_min(2),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
+            traffic: Traffic::new(metrics),
             reachability: Reachability::default(),
             unidentified_close_log: LogLimiter::default(),
             setup_failure_log: LogLimiter::default(),
@@ -281,18 +284,25 @@ impl Peers {
     /// Queues a frame, given as chunks, for each peer in `to`.
     pub(crate) fn send(&mut self, now: Time, to: NodeSet, chunks: &[Bytes], is_bulk: bool) {
         let bulk = is_bulk.then(|| Arc::from(chunks));
+        let length = chunks.iter().map(Bytes::len).sum::<usize>() as u64;
         for peer in to.iter() {
-            // Without a link the message is lost, which the protocol tolerates.
-            let Some(number) = self.links.get(&peer) else { continue };
+            let traffic = self.traffic.of(peer);
+            let Some(number) = self.links.get(&peer) else {
+                // Without a link the message is lost, which the protocol tolerates.
+                traffic.failures.inc();
+                continue;
+            };
             let socket = self.sockets.get_mut(*number).expect("links that are up have a socket");
             let is_queued = match &bulk {
                 Some(chunks) => socket.stream.push_bulk(now, chunks),
                 None => socket.stream.push_control(chunks),
             };
             if is_queued {
+                traffic.sent_bytes.inc_by(length);
                 enqueue_once(&mut self.unsent, &mut socket.has_unsent, *number);
                 continue;
             }
+            traffic.failures.inc();
             let dropped = self.dropped.inc() + 1;
             if dropped.is_power_of_two() {
                 tracing::warn!(
@@ -403,6 +413,7 @@ impl Peers {
         let last_address = self.dials.get(&peer).and_then(|dial| dial.last_address);
         let why = last_address.map_or_else(|| why.to_owned(), |address| format!("{address}: {why}"));
         tracing::debug!(%peer, why, "failed to connect");
+        self.traffic.of(peer).failures.inc();
         self.reachability.record_failure(now, peer, &why);
         self.schedule_redial(now, peer);
     }
@@ -465,6 +476,9 @@ impl Peers {
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
+        if let Some(Socket { state: LinkState::Up { peer }, stream, .. }) = self.sockets.get(number) {
+            self.traffic.of(*peer).received_bytes.inc_by(stream.last_read_bytes as u64);
+        }
         handled.and(read.map_err(|error| error.to_string()))
     }
 
@@ -497,6 +511,9 @@ impl Peers {
         };
         if hello_sender.is_some() {
             self.reachability.record_hello(now, from);
+        }
+        if let LinkEvent::Message(PeerMessage::HeartbeatAck { view, round, .. }) = &event {
+            self.traffic.heartbeat_acked(now, from, *view, *round);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
             dial.backoff = BACKOFF_MIN;

@@ -12,7 +12,11 @@
 //! `_total`. Alerts and dashboards rely on the names, so a metric that changes its meaning gets a new name. The help
 //! text is also the metric's entry in `docs/operations.md`:
 //! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
+//!
+//! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
+//! exists only if Ios has a true counterpart.
 
+mod calls;
 mod status;
 
 pub(crate) use prometheus_client::{
@@ -22,8 +26,9 @@ pub(crate) use prometheus_client::{
 
 use crate::seam::Diagnostics;
 use iosdb_core::Span;
+use iosdb_gateway::CallCounts;
 use prometheus_client::{
-    encoding::{EncodeMetric, MetricEncoder, prometheus_text},
+    encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text},
     metrics::{MetricType, TypedMetric, gauge},
     registry::{self, Metric},
 };
@@ -63,7 +68,7 @@ impl Registry {
         label: &'static str,
         series: impl IntoIterator<Item = (impl ToString, M)>,
     ) {
-        let series = series.into_iter().map(|(value, metric)| ([(label, value.to_string())], metric));
+        let series = series.into_iter().map(|(value, metric)| (vec![(label, value.to_string())], metric));
         self.add(name, help, LabeledSeries(series.collect()));
     }
 
@@ -78,9 +83,9 @@ impl Registry {
     }
 
     /// The page `/metrics`, in the format [`CONTENT_TYPE`].
-    pub(crate) fn render(&self, diagnostics: &Diagnostics) -> String {
+    pub(crate) fn render(&self, diagnostics: &Diagnostics, calls: &CallCounts) -> String {
         let mut page = String::with_capacity(16 << 10);
-        for registry in [&diagnostics.metrics(), self] {
+        for registry in [&diagnostics.metrics(), &calls::metrics(calls), self] {
             prometheus_text::encode(&mut page, &registry.lock()).expect("writing to a string cannot fail");
         }
         page
@@ -106,13 +111,23 @@ pub(crate) fn seconds(span: Span) -> f64 {
     span.0 as f64 / 1e9
 }
 
-/// The series of a metric with one label, in a fixed order.
+/// A histogram with the buckets of the node's latencies, and two shorter ones. A quantile never exceeds the last bound,
+/// so that bound must be above the threshold of every alert.
+pub(crate) fn duration_histogram() -> Histogram {
+    let latencies = iosdb_core::Histogram::default();
+    let bounds = [Span::micros(25), Span::micros(50)].into_iter().chain(latencies.buckets().map(|(bound, _)| bound));
+    Histogram::new(bounds.map(seconds))
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+/// The series of a metric with labels, in a fixed order.
 #[derive(Debug)]
-struct LabeledSeries<M>(Vec<([(&'static str, String); 1], M)>);
+struct LabeledSeries<M>(Vec<(Labels, M)>);
 
 impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabeledSeries<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(label, metric)| metric.encode(encoder.encode_family(label)?))
+        self.0.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
     }
 
     fn metric_type(&self) -> MetricType {
@@ -135,5 +150,24 @@ impl<M: EncodeMetric + TypedMetric, F: Fn() -> M> EncodeMetric for Sampled<F> {
 
     fn metric_type(&self) -> MetricType {
         M::TYPE
+    }
+}
+
+/// A latency histogram recorded by the node or the gateway.
+#[derive(Debug)]
+struct Latency(iosdb_core::Histogram);
+
+impl TypedMetric for Latency {
+    const TYPE: MetricType = MetricType::Histogram;
+}
+
+impl EncodeMetric for Latency {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let buckets: Vec<_> = self.0.buckets().map(|(bound, count)| (seconds(bound), count)).collect();
+        encoder.encode_histogram::<NoLabelSet>(self.0.sum_ns() as f64 / 1e9, self.0.count(), &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
     }
 }

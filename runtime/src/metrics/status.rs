@@ -1,16 +1,12 @@
 //! The metrics that derive from the status of a member. They are computed for each scrape.
 
-use super::{Registry, seconds};
+use super::{Latency, Registry};
 use crate::{conditions, seam::Diagnostics};
 use iosdb_core::{
-    Histogram, Latencies,
+    Latencies,
     message::{Report, Role, Storage},
 };
-use prometheus_client::{
-    encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
-    metrics::{MetricType, TypedMetric, counter::ConstCounter, gauge::ConstGauge},
-};
-use std::fmt;
+use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 
 /// Name, value and help text. The metric is a counter if its name ends with `_total`, and a gauge otherwise.
 type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
@@ -69,6 +65,18 @@ const TABLE: &[Row] = &[
     ("ios_disk_free_bytes", |it| it.report.host.disk.limit.saturating_sub(it.report.host.disk.used),
         "Free space of the file system that holds the data directory"),
     ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
+
+    ("etcd_server_has_leader", |it| it.report.status.leader.is_some().into(), "The same as `ios_has_leader`"),
+    ("etcd_server_is_leader", |it| (it.report.status.role == Role::Leader).into(), "1 if this member leads"),
+    ("etcd_server_proposals_committed_total", |it| it.report.status.commit_index.0,
+        "The same as `ios_commit_index`. Unlike in etcd, a log entry holds a batch of writes"),
+    ("etcd_server_proposals_applied_total", |it| it.report.status.applied.0, "The same as `ios_applied_index`"),
+    ("etcd_server_proposals_pending", |it| it.report.status.last.0.saturating_sub(it.report.status.commit_index.0),
+        "Entries at the end of this member's log that it does not know to be committed"),
+    ("etcd_mvcc_db_total_size_in_bytes", |it| it.report.usage.state.used,
+        "The same as `ios_state_bytes`: the size that the quota limits"),
+    ("etcd_mvcc_db_total_size_in_use_in_bytes", |it| it.report.usage.state.used,
+        "The same as `ios_state_bytes`, because no free space counts against the quota"),
 ];
 
 fn peers_connected(diagnostics: &Diagnostics) -> u64 {
@@ -110,30 +118,15 @@ impl Diagnostics {
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
         let help = "The Unix time at which the certificate in use expires, or an intermediate one; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
+        // Alerts divide by the quota, so 0 would make them fire.
+        let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);
+        let help = "The quota `max_state_bytes`; `+Inf` if there is none";
+        registry.add("etcd_server_quota_backend_bytes", help, ConstGauge::new(quota));
 
         let Latencies { writes, reads, sessions } = self.latencies.clone();
         let kinds = [("write", writes), ("read", reads), ("session", sessions)].map(|(kind, it)| (kind, Latency(it)));
         let help = "Latency from the arrival of a request to its response, on any port. Refused requests do not count";
         registry.labeled("ios_request_duration_seconds", help, "kind", kinds);
         registry
-    }
-}
-
-/// A latency histogram recorded by the node.
-#[derive(Debug)]
-struct Latency(Histogram);
-
-impl TypedMetric for Latency {
-    const TYPE: MetricType = MetricType::Histogram;
-}
-
-impl EncodeMetric for Latency {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let buckets: Vec<_> = self.0.buckets().map(|(bound, count)| (seconds(bound), count)).collect();
-        encoder.encode_histogram::<NoLabelSet>(self.0.sum_ns() as f64 / 1e9, self.0.count(), &buckets, None)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        Self::TYPE
     }
 }

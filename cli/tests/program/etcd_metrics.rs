@@ -1,0 +1,122 @@
+//! The metrics with the names of etcd follow what happens in a real cluster.
+
+use crate::{
+    fixture::{
+        Cluster, connect, eventually,
+        http::{ask, get},
+    },
+    metrics::parse_sample,
+};
+use rustix::process::Signal;
+use std::{io::Write, net::TcpStream};
+
+/// The sum of the series of a metric whose labels contain `labels`. Panics if there is no such series.
+fn value(cluster: &Cluster, id: u8, name: &str, labels: &str) -> f64 {
+    let page = get(cluster.http_address(id), "/metrics").1;
+    let samples = page.lines().filter(|line| !line.starts_with('#')).map(parse_sample);
+    let values = samples.filter(|sample| sample.0 == name && sample.1.contains(labels)).map(|sample| sample.2);
+    values.reduce(|sum, value| sum + value).unwrap_or_else(|| panic!("no {name} with {labels} in {page}"))
+}
+
+/// Calls the JSON gateway, and returns the HTTP status.
+fn call(cluster: &Cluster, id: u8, path: &str, body: &str) -> u16 {
+    ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "Grpc-Metadata-Hasleader: true\r\n", body.as_bytes()).0
+}
+
+/// Starts a call without waiting for its end. Dropping the socket cancels it.
+fn start_call(cluster: &Cluster, id: u8, path: &str, body: &str) -> TcpStream {
+    let mut socket = connect(cluster.etcd_address(id));
+    write!(socket, "POST /v3/{path} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    socket
+}
+
+const PUT: &str = r#"{"key": "YQ==", "value": "MQ=="}"#;
+
+#[test]
+fn calls_are_counted_by_method_and_code() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let value = |name, labels| value(&cluster, 0, name, labels);
+    assert_eq!([PUT, PUT, "{}"].map(|body| call(&cluster, 0, "kv/put", body)), [200, 200, 400]);
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    assert_eq!(value("grpc_server_started_total", put), 3.0);
+    assert_eq!(value("grpc_server_handled_total", r#"grpc_code="OK",grpc_method="Put""#), 2.0);
+    assert_eq!(value("grpc_server_handled_total", r#"grpc_code="InvalidArgument",grpc_method="Put""#), 1.0);
+    assert_eq!(value("grpc_server_handling_seconds_count", put), 3.0);
+    assert!(value("grpc_server_handling_seconds_sum", put) > 0.0);
+    assert_eq!(value("etcd_server_proposals_failed_total", ""), 0.0);
+    // A key and a value of one byte each have a tag and a length.
+    assert_eq!(value("etcd_network_client_grpc_received_bytes_total", ""), 12.0);
+    assert!(value("etcd_network_client_grpc_sent_bytes_total", "") > 0.0);
+
+    let sent = value("etcd_network_client_grpc_sent_bytes_total", "");
+    let socket = start_call(&cluster, 0, "watch", r#"{"create_request": {"key": "YQ=="}}"#);
+    eventually("the watch is created", || value("etcd_network_client_grpc_sent_bytes_total", "") > sent);
+    let watch = r#"grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
+    assert_eq!((value("grpc_server_started_total", watch), value("grpc_server_handled_total", watch)), (1.0, 0.0));
+    drop(socket);
+    eventually("the watch has ended", || value("grpc_server_handled_total", watch) == 1.0);
+    assert_eq!(value("grpc_server_handled_total", r#"grpc_code="Canceled""#), 1.0);
+}
+
+#[test]
+fn writes_move_the_metrics_of_log_disk_and_size() {
+    let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 50000\nsnapshot_interval = 5");
+    cluster.leader();
+    let value = |name| value(&cluster, 0, name, "");
+    let before = [
+        "etcd_server_proposals_committed_total",
+        "etcd_server_proposals_applied_total",
+        "etcd_disk_wal_fsync_duration_seconds_count",
+        "etcd_disk_backend_commit_duration_seconds_count",
+        "etcd_mvcc_db_total_size_in_bytes",
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+    ]
+    .map(|name| (name, value(name)));
+    (0..10).for_each(|_| assert_eq!(call(&cluster, 0, "kv/put", PUT), 200));
+    before.into_iter().for_each(|(name, before)| eventually(&format!("{name} grows"), || value(name) > before));
+    assert_eq!(value("etcd_server_quota_backend_bytes"), 50_000.0);
+}
+
+#[test]
+fn the_loss_of_members_moves_the_metrics_of_leaders_and_peers() {
+    // Even on a busy machine, the last write must reach the leader before that steps down.
+    let mut cluster = Cluster::start(3, "[timing]\nelection_timeout = '2s'");
+    let old = cluster.leader();
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    let label = |name: &str, id: u8| format!("{name}=\"{}\"", id + 1);
+    eventually("a write succeeds", || others.iter().all(|id| call(&cluster, *id, "kv/put", PUT) == 200));
+    for id in others {
+        let round_trips = || value(&cluster, old, "etcd_network_peer_round_trip_time_seconds_sum", &label("To", id));
+        eventually("a heartbeat is acknowledged", || round_trips() > 0.0);
+        assert!(value(&cluster, old, "etcd_network_peer_sent_bytes_total", &label("To", id)) > 0.0);
+        assert!(value(&cluster, id, "etcd_network_peer_received_bytes_total", &label("From", old)) > 0.0);
+        assert_eq!(
+            ["has", "is"].map(|verb| value(&cluster, id, &format!("etcd_server_{verb}_leader"), "")),
+            [1.0, 0.0]
+        );
+    }
+    let counts = |cluster: &Cluster, id| {
+        let changes = value(cluster, id, "etcd_server_leader_changes_seen_total", "");
+        (changes, value(cluster, id, "etcd_network_peer_sent_failures_total", &label("To", old)))
+    };
+    let before = others.map(|id| (id, counts(&cluster, id)));
+
+    cluster.kill(old);
+    for (id, (changes, failures)) in before {
+        eventually("the change of leader is counted", || counts(&cluster, id).0 > changes);
+        eventually("failures to reach the old leader are counted", || counts(&cluster, id).1 > failures);
+    }
+    let new = cluster.leader();
+    assert_eq!(value(&cluster, new, "etcd_server_is_leader", ""), 1.0);
+
+    // Without its last follower, the leader stores a write that it cannot commit, and then steps down.
+    let follower = 3 - old - new;
+    cluster.signal(follower, Signal::STOP);
+    let _put = start_call(&cluster, new, "kv/put", PUT);
+    eventually("the write is pending", || value(&cluster, new, "etcd_server_proposals_pending", "") > 0.0);
+    eventually("there is no leader", || value(&cluster, new, "etcd_server_has_leader", "") == 0.0);
+    assert_eq!(call(&cluster, new, "kv/put", PUT), 503);
+    assert!(value(&cluster, new, "etcd_server_proposals_failed_total", "") > 0.0);
+    assert!(value(&cluster, new, "grpc_server_handled_total", r#"grpc_code="Unavailable""#) > 0.0);
+}

@@ -1,0 +1,85 @@
+//! Counts calls by method and status code, for metrics. Counting a call allocates nothing.
+
+use crate::{
+    error::{self, Error},
+    services::METHODS,
+};
+use iosdb_core::{Histogram, Time};
+
+/// The number of status codes of gRPC, including `OK`.
+pub const CODE_COUNT: usize = 17;
+
+/// The methods that exist to change the store.
+const WRITE_METHODS: [&str; 6] = [
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/Compact",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseRevoke",
+];
+/// These errors end a call before the cluster has answered its request.
+const UNANSWERED: [Error; 4] = [error::NO_LEADER, error::TIMED_OUT, error::TOO_MANY_REQUESTS, error::CANCELLED];
+
+/// The calls of all methods that are served, by gRPC or JSON, since the gateway was created.
+#[derive(Debug)]
+pub struct CallCounts {
+    /// In the order of [`METHODS`].
+    methods: Vec<MethodCounts>,
+    /// The time of the current turn, or else of the last one.
+    pub(crate) now: Time,
+    /// Writes that were cancelled, timed out, or were refused for overload or the lack of a leader.
+    pub failed_writes: u64,
+    /// Bytes of messages from clients, in uncompressed protobuf.
+    pub received_bytes: u64,
+    /// Bytes of messages to clients, in protobuf.
+    pub sent_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct MethodCounts {
+    pub started: u64,
+    /// Calls that have ended, by the number of their status code.
+    pub ended: [u64; CODE_COUNT],
+    /// The time from the turn in which a call started to the turn in which it ended.
+    pub durations: Histogram,
+}
+
+/// A call that is counted as started, but not yet as ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StartedCall {
+    /// The position in [`METHODS`]. `None` if the method is not served: clients must not be able to add series.
+    method: Option<usize>,
+    at: Time,
+}
+
+impl CallCounts {
+    pub(crate) fn new() -> Self {
+        let methods = vec![MethodCounts::default(); METHODS.len()];
+        Self { methods, now: Time::ZERO, failed_writes: 0, received_bytes: 0, sent_bytes: 0 }
+    }
+
+    /// The path and the counts of each method that has been called.
+    pub fn methods(&self) -> impl Iterator<Item = (&'static str, &MethodCounts)> {
+        METHODS.iter().copied().zip(&self.methods).filter(|(_, counts)| counts.started > 0)
+    }
+
+    pub(crate) fn start(&mut self, path: &str) -> StartedCall {
+        let method = METHODS.iter().position(|served| *served == path);
+        if let Some(method) = method {
+            self.methods[method].started += 1;
+        }
+        StartedCall { method, at: self.now }
+    }
+
+    /// `error` is `None` if the call has succeeded.
+    pub(crate) fn end(&mut self, call: StartedCall, error: Option<&Error>) {
+        let Some(method) = call.method else { return };
+        let counts = &mut self.methods[method];
+        counts.ended[error.map_or(0, |error| error.code as usize)] += 1;
+        counts.durations.record(self.now.since(call.at));
+        if error.is_some_and(|error| UNANSWERED.contains(error)) && WRITE_METHODS.contains(&METHODS[method]) {
+            self.failed_writes += 1;
+        }
+    }
+}

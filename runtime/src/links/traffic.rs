@@ -1,0 +1,82 @@
+//! Measures the traffic to each peer: bytes, failures and round trips. The metrics have the names and labels of etcd.
+
+use crate::metrics::{Counter, Family, Histogram, Registry, duration_histogram, seconds};
+use iosdb_core::{NodeId, NodeSet, Time, View};
+use iosdb_gateway::member_id;
+use std::collections::BTreeMap;
+
+type ByPeer<M> = Family<[(&'static str, String); 1], M>;
+
+pub(crate) struct Traffic {
+    sent_bytes: ByPeer<Counter>,
+    received_bytes: ByPeer<Counter>,
+    failures: ByPeer<Counter>,
+    round_trips: ByPeer<Histogram>,
+    /// The series of each peer, so that a message needs no lookup by label.
+    peers: BTreeMap<NodeId, PeerTraffic>,
+}
+
+pub(super) struct PeerTraffic {
+    pub(super) sent_bytes: Counter,
+    pub(super) received_bytes: Counter,
+    pub(super) failures: Counter,
+    round_trips: Histogram,
+    /// The view and round of the heartbeat that is being timed, and when it was sent.
+    timed_heartbeat: Option<(View, u64, Time)>,
+}
+
+impl Traffic {
+    pub(super) fn new(registry: &Registry) -> Self {
+        let counters = |name, help| registry.declare(name, help, ByPeer::<Counter>::default());
+        let round_trips = ByPeer::new_with_constructor(duration_histogram);
+        Self {
+            sent_bytes: counters("etcd_network_peer_sent_bytes_total", "Bytes queued for another member"),
+            received_bytes: counters("etcd_network_peer_received_bytes_total", "Bytes read from another member"),
+            failures: counters(
+                "etcd_network_peer_sent_failures_total",
+                "Failed attempts to connect to another member, and messages to it that found no link or a full queue",
+            ),
+            round_trips: registry.declare(
+                "etcd_network_peer_round_trip_time_seconds",
+                "Time from a heartbeat to its acknowledgement. Only the leader measures it",
+                round_trips,
+            ),
+            peers: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn of(&mut self, peer: NodeId) -> &mut PeerTraffic {
+        self.peers.entry(peer).or_insert_with(|| {
+            // `etcdctl member list` shows the same id.
+            let [to, from] = ["To", "From"].map(|label| [(label, format!("{:x}", member_id(peer)))]);
+            PeerTraffic {
+                sent_bytes: self.sent_bytes.get_or_create_owned(&to),
+                received_bytes: self.received_bytes.get_or_create_owned(&from),
+                failures: self.failures.get_or_create_owned(&to),
+                round_trips: self.round_trips.get_or_create_owned(&to),
+                timed_heartbeat: None,
+            }
+        })
+    }
+
+    /// Starts to time a heartbeat, for each peer that has acknowledged the last timed one of this view.
+    pub(crate) fn heartbeat_sent(&mut self, now: Time, to: NodeSet, view: View, round: u64) {
+        for peer in to.iter() {
+            let timed = &mut self.of(peer).timed_heartbeat;
+            if timed.is_none_or(|(timed_view, ..)| timed_view != view) {
+                *timed = Some((view, round, now));
+            }
+        }
+    }
+
+    /// If only a later heartbeat is acknowledged, the timed one was lost and gives no round trip.
+    pub(super) fn heartbeat_acked(&mut self, now: Time, from: NodeId, view: View, round: u64) {
+        let peer = self.of(from);
+        let is_covered = |timed: &mut (View, u64, Time)| timed.0 == view && timed.1 <= round;
+        if let Some((_, timed_round, sent_at)) = peer.timed_heartbeat.take_if(is_covered)
+            && timed_round == round
+        {
+            peer.round_trips.observe(seconds(now.since(sent_at)));
+        }
+    }
+}

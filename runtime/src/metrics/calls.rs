@@ -1,0 +1,68 @@
+//! The metrics of calls to the etcd API, with the names and labels that etcd uses. They are computed for each scrape.
+
+use super::{LabeledSeries, Labels, Latency, Registry};
+use iosdb_gateway::{CODE_COUNT, CallCounts};
+use prometheus_client::metrics::counter::ConstCounter;
+
+/// The status codes by their numbers, spelled as in gRPC for Go.
+const CODES: [&str; CODE_COUNT] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+fn method_labels(path: &str) -> Labels {
+    let (service, method) = path[1..].split_once('/').expect("the path of a method is /SERVICE/METHOD");
+    let kind = match (service, method) {
+        ("etcdserverpb.Watch", _) | (_, "LeaseKeepAlive") => "bidi_stream",
+        (_, "Observe" | "RangeStream" | "Snapshot" | "Watch") => "server_stream",
+        _ => "unary",
+    };
+    vec![("grpc_method", method.to_owned()), ("grpc_service", service.to_owned()), ("grpc_type", kind.to_owned())]
+}
+
+pub(super) fn metrics(calls: &CallCounts) -> Registry {
+    let (mut started, mut ended, mut durations) = (Vec::new(), Vec::new(), Vec::new());
+    for (path, counts) in calls.methods() {
+        let labels = method_labels(path);
+        // `OK` is always present, because dashboards subtract the ended calls from the started ones.
+        for (code, count) in CODES.into_iter().zip(counts.ended).filter(|(code, count)| *code == "OK" || *count > 0) {
+            let labels = [("grpc_code", code.to_owned())].into_iter().chain(labels.iter().cloned());
+            ended.push((labels.collect(), ConstCounter::new(count)));
+        }
+        started.push((labels.clone(), ConstCounter::new(counts.started)));
+        durations.push((labels, Latency(counts.durations.clone())));
+    }
+    let registry = Registry::default();
+    let help = "Calls of etcd clients that have started, by gRPC or JSON. A method appears with its first call";
+    registry.add("grpc_server_started_total", help, LabeledSeries(started));
+    let help = "Calls of etcd clients that have ended. One with an oversized or broken gRPC frame counts as `Canceled`";
+    registry.add("grpc_server_handled_total", help, LabeledSeries(ended));
+    let help = "Time from the start of a call to its end, without the time to encode and send the last reply";
+    registry.add("grpc_server_handling_seconds", help, LabeledSeries(durations));
+
+    let counter = |name, count: u64, help| registry.add(name, help, ConstCounter::new(count));
+    let help = "Writes and transactions of etcd clients that timed out, were cancelled, or met overload or no leader";
+    counter("etcd_server_proposals_failed_total", calls.failed_writes, help);
+    counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        calls.received_bytes,
+        "Bytes of messages from etcd clients",
+    );
+    counter("etcd_network_client_grpc_sent_bytes_total", calls.sent_bytes, "Bytes of messages to etcd clients");
+    registry
+}
