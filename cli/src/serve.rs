@@ -17,7 +17,7 @@ use crate::{
 use iosdb_core::{Fault, NodeId};
 use iosdb_net::ListenError;
 use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
-use iosdb_store::{Limits, Store};
+use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, Read},

@@ -22,7 +22,7 @@ use iosdb_core::{
     journal,
     service::{self, Service},
 };
-use iosdb_gateway::{Gateway, Limits, Scope, browsers::AllowedHosts};
+use iosdb_gateway::{Gateway, Scope, browsers::AllowedHosts};
 use iosdb_net::{
     BoundSocket, ListenError, Listener, Timer,
     clock::{Clock, unix_ns},

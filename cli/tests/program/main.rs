@@ -47,6 +47,7 @@ mod rust_claims;
 mod rust_client;
 mod service_registration;
 mod signals;
+mod size;
 mod startup;
 mod store_commands;
 mod tls;

@@ -43,7 +43,7 @@ fn parse_directory(text: &str) -> RamDisk {
 }
 
 fn genesis() -> Configuration {
-    Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap()
+    Configuration::new(ConfigurationDraft { window: 4, history_bytes: 256 << 20, ..Default::default() }).unwrap()
 }
 
 const N0: NodeId = NodeId(0);

@@ -3,7 +3,8 @@
 
 use super::*;
 use crate::service::{Access, ApplyContext, Captured, KeyRange, RequestError};
-use alloc::vec;
+use alloc::{collections::BTreeSet, vec};
+use core::cell::Cell;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
@@ -18,6 +19,8 @@ struct HistoryService {
     history: Vec<Change>,
     revision: Revision,
     oldest: Revision,
+    /// The number of reads of the history.
+    reads: Cell<u64>,
 }
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
@@ -31,6 +34,7 @@ impl HistoryService {
     }
 
     fn changes_from(&self, revision: Revision) -> &[Change] {
+        self.reads.set(self.reads.get() + 1);
         &self.history[self.history.partition_point(|change| change.0 < revision)..]
     }
 }
@@ -124,7 +128,12 @@ impl World {
     fn new(seed: u64) -> Self {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
-            service: HistoryService { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
+            service: HistoryService {
+                history: Vec::new(),
+                revision: Revision(1),
+                oldest: Revision(0),
+                reads: Cell::new(0),
+            },
             watches: Watches::new(usize::MAX),
             clients: BTreeMap::new(),
             now: Time(1),
@@ -256,6 +265,70 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
         assert_eq!((world.watches.bytes, world.watches.queue.len()), (0, 0));
     }
     assert!(counts.iter().all(|count| *count > 100), "events, progress, compacted and replaced: {counts:?}");
+}
+
+#[test]
+fn watches_that_resume_together_share_one_scan_and_delay_no_synced_watch() {
+    let mut world = World::new(1);
+    (0..100 * SCANNED_REVISIONS).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
+    world.service.write([(vec![b'q'], Vec::new())]);
+    let add = |world: &mut World, tag, key, from| {
+        let (id, request) = ((ConnectionId(0), tag), Bytes::from(vec![key, key + 1]));
+        world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, from, 1 << 20).unwrap();
+    };
+    let (synced, current) = (1000, world.service.revision.next());
+    add(&mut world, synced, b'a', current);
+    world.watches.serve(&world.service, &Limits::DEFAULT, &mut Vec::new());
+    (0..1000).for_each(|tag| add(&mut world, tag, b'b' + (tag % 20) as u8, Revision(2)));
+    world.service.write([(vec![b'a'], Vec::new())]);
+    world.watches.observe_changes(&world.service);
+    let mut out = Vec::new();
+    while world.watches.wants_turn() {
+        world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+        world.watches.audit().unwrap();
+    }
+    let with_events = out.iter().filter_map(|output| match output {
+        Output::Reply { response: ClientResponse::Events { tag, payload, .. }, .. } if !payload.is_empty() => {
+            Some(*tag)
+        }
+        _ => None,
+    });
+    let with_events: Vec<_> = with_events.collect();
+    assert_eq!((with_events[0], with_events.len()), (synced, 1 + 1000 / 20));
+    assert!(world.service.reads.get() < 200, "{} reads of the history", world.service.reads.get());
+}
+
+#[test]
+fn the_watches_of_a_slow_client_take_turns() {
+    let mut world = World::new(1);
+    for tag in 0..3 {
+        world
+            .watches
+            .add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20)
+            .unwrap();
+    }
+    let (limits, mut out) = (Limits { watch_bytes_per_step: 1, ..Limits::DEFAULT }, Vec::new());
+    for _ in 0..6 {
+        world.watches.set_flow(ConnectionId(0), false);
+        world.write();
+        world.watches.observe_changes(&world.service);
+        world.watches.serve(&world.service, &limits, &mut out);
+        world.watches.set_flow(ConnectionId(0), true);
+        world.watches.serve(&world.service, &limits, &mut out);
+    }
+    let tags = out.iter().filter_map(|output| match output {
+        Output::Reply { response: ClientResponse::Events { tag, .. }, .. } => Some(*tag),
+        _ => None,
+    });
+    assert_eq!(tags.collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
+}
+
+#[test]
+fn a_watch_beyond_the_memory_for_watches_is_refused() {
+    let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 3 / 2), ..World::new(1) };
+    let mut add =
+        |tag| world.watches.add(&world.service, (ConnectionId(0), tag), Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1);
+    assert_eq!([add(0), add(1)], [Ok(()), Err(Refusal::OVERLOADED)]);
 }
 
 #[test]

@@ -447,24 +447,22 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
 }
 
 #[test]
-fn the_deletions_of_one_revision_fit_into_one_message() {
+fn a_lease_holds_any_amount_of_keys_and_their_deletions_come_in_fragments() {
     let mut harness = Harness::default();
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
-    let keys: Vec<Vec<u8>> = (0..200).map(|key| vec![key; 100_000]).collect();
-    let attach = |key, lease| {
-        Operation::Put(Put { key, value: Some(b""), lease: PutLease::To(LeaseId(lease)), previous: false })
-    };
-    let attached = keys.iter().take_while(|key| !show(&harness.run(&[attach(key, 1)])).contains("refused")).count();
-    assert_eq!(attached, WorkLimits::DEFAULT.deletion_bytes / 100_053);
-    assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "the key is already attached");
-    keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
-    let (delete_all, revoke) = (
-        Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
-        Operation::Revoke { lease: LeaseId(1) },
-    );
-    assert_eq!(show(&harness.run(&[delete_all])), TOO_LARGE);
-    assert_eq!(show(&harness.run(&[revoke])), "done");
-    assert_eq!(show(&harness.run(&[delete_all])), format!("deleted {}", 200 - attached));
+    for key in (0..200).map(|key| vec![key; 100_000]) {
+        let put = Put { key: &key, value: Some(b""), lease: PutLease::To(LeaseId(1)), previous: false };
+        assert_eq!(show(&harness.run(&[Operation::Put(put)])), "ok");
+    }
+    assert_eq!(show(&harness.run(&[Operation::Revoke { lease: LeaseId(1) }])), "done");
+    let (watch, revision) = (Watch::new(Keys::ALL).to_bytes(), harness.store.revision());
+    let (mut cursor, mut fragments) = (EventCursor::from(revision), Vec::new());
+    while cursor.revision == revision {
+        let mut events = Vec::new();
+        cursor = harness.store.events(&watch, cursor, 1, &mut events);
+        fragments.push(List::<crate::Event<'_>>::new(&events).items().count());
+    }
+    assert_eq!(fragments, [21, 21, 21, 21, 21, 21, 21, 21, 21, 11]);
 }
 
 #[test]
@@ -497,7 +495,8 @@ fn mass_lease_expiry_spans_several_batches() {
 
 #[test]
 fn requests_are_checked_before_they_are_proposed() {
-    let limits = Limits { key_bytes_max: 3, value_bytes_max: 4, request_bytes_max: 60, quota_bytes: 1000 };
+    let limits =
+        Limits { key_bytes_max: 3, value_bytes_max: 4, request_bytes_max: 60, quota_bytes: 1000, ..Limits::default() };
     let harness = Harness { store: Store::new(limits), ..Harness::default() };
     let check = |harness: &Harness, access, operations: &[Operation<'_>]| {
         harness
@@ -627,7 +626,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
     assert_eq!(harness.store.oldest(), Revision(4));
     assert_eq!(events(&harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
-    harness.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
+    harness.store.scan_changes(Revision(5), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
 

@@ -5,17 +5,17 @@ use crate::{
     Code, Limits,
     client::Client,
     messages::etcdserverpb::{
-        RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, request_op::Request,
-        watch_request::RequestUnion,
+        PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+        range_request::SortOrder, request_op::Request, watch_request::RequestUnion,
     },
 };
 use iosdb_core::{ConnectionId, service::Access};
 use iosdb_store::{Operation, encode_list};
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
 /// Writes a key directly to the store, because the test's client may be unable to read an answer.
-fn put(world: &mut World, key: &str, length: usize) {
+pub(super) fn put(world: &mut World, key: &str, length: usize) {
     let value = vec![b'v'; length];
     world.execute(Access::Write, &encode_list(&[Operation::put(key.as_bytes(), &value)])).unwrap();
     world.run();
@@ -29,7 +29,7 @@ fn memory(world: &World) -> usize {
 }
 
 #[test]
-fn events_that_a_client_does_not_read_count_as_memory() {
+fn events_that_a_client_does_not_read_count_as_memory_and_pause_its_watches() {
     let mut world = World::new();
     let mut stream = world.open("/etcdserverpb.Watch/Watch", &[]);
     for _ in 0..8 {
@@ -38,8 +38,8 @@ fn events_that_a_client_does_not_read_count_as_memory() {
     }
     world.run();
     assert!(world.watches.len() == 8 && memory(&world) < MIB);
-    (0..2).for_each(|_| put(&mut world, "a", MIB));
-    assert!(memory(&world) > 8 * MIB);
+    (0..20).for_each(|_| put(&mut world, "a", MIB));
+    assert!((4 * MIB..9 * MIB).contains(&memory(&world)), "only the first events have left the node");
     world.gateway.disconnect(CONNECTION);
     world.run();
     assert!(world.gateway.memory() == 0 && world.watches.is_empty());
@@ -110,7 +110,8 @@ fn oversized_reply_fails_only_its_call() {
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
     let too_long = "the reply has more than 2 MiB; set a limit to read fewer keys at once";
-    assert_eq!(world.range(&range("\0")), failure(Code::ResourceExhausted, too_long));
+    let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..range("\0") };
+    assert_eq!(world.range(&descending), failure(Code::ResourceExhausted, too_long), "it is sorted in memory");
     assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
     let operation = |_| RequestOp { request: Some(Request::RequestRange(range("2"))) };
     let transaction = TxnRequest { success: (0..4).map(operation).collect(), ..Default::default() };
@@ -131,4 +132,20 @@ fn http2_begins_only_after_the_whole_preface() {
     world.gateway.receive(ConnectionId(9), b"\n");
     world.run();
     assert!(!world.gateway.take_output(ConnectionId(9)).is_empty(), "the server sends its settings");
+}
+
+#[test]
+fn large_requests_are_refused_while_others_fill_the_memory_for_requests() {
+    let mut world = World::new();
+    world.set_limits(Limits { request_memory_max: MIB, ..Limits::default() });
+    world.stalled_requests = Some(Vec::new());
+    let mut start_put = |length| {
+        let mut call = world.open("/etcdserverpb.KV/Put", &[]);
+        call.send(&PutRequest { key: bytes("a"), value: vec![0; length].into(), ..Default::default() });
+        assert_eq!(call.next::<PutResponse>(&mut world), None);
+        call
+    };
+    let calls = [MIB, 5000, 1000].map(&mut start_put);
+    let refused = Some((Code::ResourceExhausted, "etcdserver: too many requests".to_owned()));
+    assert_eq!(calls.each_ref().map(|call| call.failure()), [None, refused, None]);
 }

@@ -2,10 +2,12 @@
 
 mod alarms;
 mod callers;
+mod compaction;
 mod http2;
 mod json;
 mod keys;
 mod kubernetes;
+mod large;
 mod leases;
 mod limits;
 mod locks;
@@ -42,6 +44,7 @@ const CONNECTION: ConnectionId = ConnectionId(7);
 
 /// A watch that is open at the fake node. `next` is the position of the next event to send.
 struct OpenWatch {
+    connection: ConnectionId,
     payload: Bytes,
     next: EventCursor,
     /// The watch was just opened or got credit, so the node responds even if there are no events.
@@ -59,6 +62,8 @@ struct World {
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
+    /// The connections whose watches the gateway has paused.
+    paused: Vec<ConnectionId>,
     /// The progress of the snapshot that the node is writing. `None` once the snapshot is durable.
     snapshot_written: Option<u64>,
     applied: u64,
@@ -88,6 +93,7 @@ impl World {
             roster: members::roster(),
             stalled_requests: None,
             watches: BTreeMap::new(),
+            paused: Vec::new(),
             snapshot_written: None,
             applied: 0,
             requests: Vec::new(),
@@ -164,9 +170,15 @@ impl World {
         self.gateway.take_inputs(&mut inputs);
         let count = inputs.len();
         for input in inputs {
-            if let Input::Client { connection, request } = input {
-                self.requests.push((connection, request.clone()));
-                self.handle(connection, request);
+            match input {
+                Input::Client { connection, request } => {
+                    self.requests.push((connection, request.clone()));
+                    self.handle(connection, request);
+                }
+                Input::ClientClosed { connection } => self.watches.retain(|_, watch| watch.connection != connection),
+                Input::FlowControl { connection, open: false } => self.paused.push(connection),
+                Input::FlowControl { connection, open: true } => self.paused.retain(|paused| *paused != connection),
+                _ => {}
             }
         }
         count
@@ -207,7 +219,7 @@ impl World {
                 ClientResponse::Refused { request: key, refusal: Refusal::Compacted { oldest: self.store.oldest() } }
             }
             ClientRequest { tag, body: Body::Watch { from, payload, .. }, .. } => {
-                self.watches.insert(tag, OpenWatch { payload, next: from.into(), has_credit: true });
+                self.watches.insert(tag, OpenWatch { connection, payload, next: from.into(), has_credit: true });
                 return;
             }
             ClientRequest { tag, body: Body::WatchCredit { .. }, .. } => match self.watches.get_mut(&tag) {
@@ -289,14 +301,14 @@ impl World {
 
     fn serve_watches(&mut self) -> bool {
         let mut has_sent_events = false;
-        for (tag, watch) in &mut self.watches {
+        for (tag, watch) in self.watches.iter_mut().filter(|(_, watch)| !self.paused.contains(&watch.connection)) {
             let (from, mut events) = (watch.next, Vec::new());
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
             if !events.is_empty() || from.offset > 0 || std::mem::take(&mut watch.has_credit) {
                 let (from, next, payload) = (from.revision, watch.next.revision, events.into());
                 self.gateway.node_responded(
                     self.now,
-                    DIRECT_CONNECTION,
+                    watch.connection,
                     ClientResponse::Events { tag: *tag, from, next, payload },
                 );
                 has_sent_events = true;

@@ -245,7 +245,7 @@ fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(message).unwrap();
     let compressed = encoder.finish().unwrap();
-    [&[1], &crate::grpc::prefix(&compressed)[1..], &compressed].concat()
+    [&[1], &crate::grpc::prefix(compressed.len())[1..], &compressed].concat()
 }
 
 #[test]

@@ -18,7 +18,9 @@ use iosdb_store::Store;
 impl World {
     /// The service of a member that has executed nothing.
     pub(super) fn empty_service(&self) -> AnyService {
-        let limits = iosdb_store::Limits { quota_bytes: self.scenario.cluster.quota_bytes, ..Default::default() };
+        // The operator's inspection sends a key that exceeds this limit.
+        let (key_bytes_max, quota_bytes) = (4 << 10, self.scenario.cluster.quota_bytes);
+        let limits = iosdb_store::Limits { key_bytes_max, quota_bytes, ..Default::default() };
         let store = || Store::with_work_limits(limits, self.scenario.cluster.store_limits);
         self.subject.as_ref().map_or_else(|| AnyService::Store(store()), |subject| subject.service.clone())
     }

@@ -66,3 +66,44 @@ fn a_backup_with_the_highest_history_position_leaves_a_store_that_can_be_snapsho
     assert_eq!(store.snapshot_next(&mut head), Captured::Taken);
     assert!(store.blank().restore(&head));
 }
+
+fn continuation(at: u64, changes: u64) -> Operation<'static> {
+    Operation::Range(Range { at: Revision(at), continuation: Some(changes), ..Range::new(Keys::ALL) })
+}
+
+fn query(store: &Store, operation: Operation<'_>) -> String {
+    let mut reply = Vec::new();
+    store.query(&encode(&[operation]).unwrap(), &mut reply);
+    show(&reply)
+}
+
+#[test]
+fn a_read_continues_after_a_compaction_until_its_history_is_freed() {
+    let store = Store::new(Limits { compacted_bytes_max: 500, ..Limits::default() });
+    let mut harness = Harness { store, ..Harness::default() };
+    harness.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    let at_start = state(&harness.store, Revision(2));
+    harness.run(&[Operation::Delete { keys: Keys::One(b"a"), limit: 1, previous: false }]);
+    for revision in 4..=7 {
+        harness.run(&[put(b"b", b"2")]);
+        harness.run(&[Operation::Compact { revision: Revision(revision) }]);
+        assert!(state(&harness.store, Revision(2)).contains("compacted"), "a new read is refused at once");
+        // Each change takes about 160 bytes. The changes of revision 2 itself must be in memory too.
+        assert_eq!(query(&harness.store, continuation(2, 0)) == at_start, revision == 4, "at revision {revision}");
+        harness.store.audit().unwrap();
+    }
+}
+
+#[test]
+fn a_continuation_sees_a_part_of_a_transaction_and_cannot_be_part_of_a_write() {
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b"1")]);
+    harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::One(b"a"), limit: 1, previous: false }]);
+    harness.run(&[put(b"c", b"3")]);
+    let keys = |changes| query(&harness.store, continuation(2, changes)).matches('=').count();
+    assert_eq!([0, 1, 2, 3].map(keys), [1, 2, 1, 1]);
+    let mut reply = Vec::new();
+    let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(crate::ExecutionError::Malformed)));
+}

@@ -144,6 +144,7 @@ impl World {
                 self.availability.on_request(id, *connection, request, self.queue.now());
             }
             Input::ClientClosed { connection } => self.availability.on_close(id, *connection),
+            Input::FlowControl { .. } => {}
             other => unreachable!("a gateway does not produce {other:?}"),
         }
         self.step_node(id, input, None);

@@ -259,7 +259,7 @@ impl World {
     /// a compaction, the client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
-            let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("without prev_kv");
+            let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("raise `memory`");
             ensure!(watch.is_canceled || is_too_long, "a watch ends without a cause: {:?}", response.cancel_reason);
             self.outcome.marks.insert(Mark::EtcdWatchCanceled);
             return Ok(());

@@ -1,0 +1,102 @@
+//! Much data, and little memory: the budget, the log on disk, long replies, and the limits of requests.
+
+use crate::fixture::{
+    Cluster, eventually,
+    http::{ask, get},
+};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+const MIB: usize = 1 << 20;
+
+/// Calls etcd's JSON gateway at a member.
+fn call(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
+    let (_, head, body) = ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
+    let body = String::from_utf8(body).unwrap();
+    // The JSON has no line breaks, so every second line of a chunked body is data.
+    let body = if head.contains("chunked") { body.lines().skip(1).step_by(2).collect() } else { body };
+    serde_json::from_str(&body).unwrap()
+}
+
+/// A put of about `bytes` zeros. Four digits are a valid key in base64.
+fn put_request(key: usize, bytes: usize) -> Value {
+    json!({"key": format!("{key:04}"), "value": "AAAA".repeat(bytes / 3)})
+}
+
+fn put(cluster: &Cluster, id: u8, key: usize, bytes: usize) {
+    let response = call(cluster, id, "kv/put", &put_request(key, bytes));
+    assert!(response["header"].is_object(), "{response}");
+}
+
+fn metric(cluster: &Cluster, id: u8, name: &str) -> f64 {
+    let (_, page) = get(cluster.http_address(id), "/metrics");
+    page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or_else(|| panic!("{page}"))
+}
+
+#[cfg(target_os = "linux")]
+fn peak_memory(cluster: &Cluster, id: u8) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).as_raw_nonzero())).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
+    kib.trim().parse::<usize>().unwrap() << 10
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
+    let mut cluster = Cluster::start(1, "[node]\nmemory = \"128MiB\"\nsnapshot_growth = 0\n");
+    cluster.leader();
+    let value = "v".repeat(100_000);
+    let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
+    (0..3000).for_each(|_| _ = client.put("k", &value).unwrap());
+    assert!(metric(&cluster, 0, "ios_automatic_compactions_total{cause=\"memory\"}") > 0.0);
+    assert!(metric(&cluster, 0, "ios_history_bytes") > 50.0 * MIB as f64, "the history uses the budget");
+    assert!(peak_memory(&cluster, 0) < 128 * MIB, "{}", peak_memory(&cluster, 0));
+    cluster.kill(0);
+    cluster.start_member(0);
+    cluster.leader();
+    assert_eq!(cluster.ios(&["get", "k"]).trim_end(), value);
+    assert!(peak_memory(&cluster, 0) < 128 * MIB, "{}", peak_memory(&cluster, 0));
+}
+
+#[test]
+fn revisions_are_compacted_after_history_time() {
+    let cluster = Cluster::start(1, "[node]\nmemory = \"64MiB\"\nhistory_time = \"1s\"\n");
+    cluster.leader();
+    (0..6).for_each(|_| put(&cluster, 0, 0, MIB));
+    let is_compacted = || call(&cluster, 0, "kv/range", &json!({"key": "0000", "revision": 2}))["code"] == 11;
+    eventually("revision 2 is compacted", is_compacted);
+    assert_eq!(metric(&cluster, 0, "ios_automatic_compactions_total{cause=\"memory\"}"), 0.0);
+}
+
+#[test]
+fn a_member_that_returns_fetches_evicted_batches_and_serves_a_long_range_as_json() {
+    let mut cluster = Cluster::start(3, "[node]\nmemory = \"64MiB\"\n");
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    cluster.signal(follower, Signal::TERM);
+    cluster.wait(follower);
+    (0..18).for_each(|key| put(&cluster, leader, key, MIB));
+    cluster.start_member(follower);
+    let revision = |id| cluster.status(id).map(|status| status.revision.0);
+    eventually("the follower has caught up", || revision(follower) == Some(19));
+    assert!(!cluster.log(follower).contains("snapshot"), "{}", cluster.log(follower));
+    let range = call(&cluster, follower, "kv/range", &json!({"key": "AA==", "range_end": "AA=="}));
+    assert_eq!((range["kvs"].as_array().map(Vec::len), &range["count"]), (Some(18), &json!("18")));
+    assert_eq!(range["header"]["revision"], "19");
+}
+
+#[test]
+fn the_limits_of_requests_can_be_raised() {
+    let puts: Vec<_> = (0..2000).map(|key| json!({"request_put": put_request(key, 3)})).collect();
+    let requests = [("kv/txn", json!({"success": puts})), ("kv/put", put_request(9999, 5 * MIB / 2))];
+    let raised = Cluster::start(3, "[node]\nmax_request_bytes = \"3MiB\"\nmax_txn_ops = 2000\n");
+    let (follower, default) = ((raised.leader() + 1) % 3, Cluster::start(1, ""));
+    default.leader();
+    assert_eq!(call(&default, 0, "kv/txn", &requests[0].1)["code"], 3);
+    assert_eq!(call(&default, 0, "kv/put", &put_request(0, 7 * MIB / 4))["code"], 3);
+    for (path, request) in &requests {
+        let response = call(&raised, follower, path, request);
+        assert!(response["header"].is_object(), "{response}");
+    }
+    assert_eq!(call(&raised, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"], requests[1].1["value"]);
+}

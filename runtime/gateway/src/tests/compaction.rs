@@ -1,0 +1,56 @@
+//! Automatic compaction by age and by memory.
+
+use super::{World, limits::put};
+use crate::{CompactionCause, Gateway, Limits, Retention};
+use iosdb_core::{Span, service::Service};
+
+fn world_with(retention: Retention) -> World {
+    let mut world = World::new();
+    world.gateway = Gateway::new("http", Limits::default(), 1).with_retention(retention);
+    world.gateway.connect(super::CONNECTION);
+    world
+}
+
+/// Overwrites one key once a second. Each version takes about 1,000 bytes of history.
+fn write_for(world: &mut World, seconds: u64) {
+    for _ in 0..seconds {
+        put(world, "k", 840);
+        world.wait(Span::secs(1));
+    }
+}
+
+fn kept_revisions(world: &World) -> u64 {
+    world.store.revision().0 - world.store.oldest().0
+}
+
+#[test]
+fn old_revisions_are_compacted_unless_the_history_is_small() {
+    let mut world = world_with(Retention { time: Span::secs(10), small_bytes: 50_000, store_bytes: 1 << 30 });
+    write_for(&mut world, 50);
+    assert_eq!(world.store.oldest().0, 0);
+    write_for(&mut world, 2);
+    assert!((10..=12).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    assert_eq!([CompactionCause::Age, CompactionCause::Memory].map(|cause| world.gateway.compactions(cause)), [1, 0]);
+}
+
+#[test]
+fn the_history_gets_the_memory_that_the_state_leaves() {
+    let mut world = world_with(Retention { time: Span::ZERO, small_bytes: 0, store_bytes: 100_000 });
+    write_for(&mut world, 300);
+    assert!((85..=100).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    put(&mut world, "large", 60_000);
+    write_for(&mut world, 1);
+    assert!((30..=40).contains(&kept_revisions(&world)), "{}", kept_revisions(&world));
+    assert_eq!(world.gateway.compactions(CompactionCause::Age), 0);
+}
+
+#[test]
+fn nothing_is_proposed_while_a_compaction_is_in_flight_or_there_is_no_leader() {
+    let mut world = world_with(Retention { store_bytes: 10_000, ..Retention::default() });
+    world.leader = None;
+    write_for(&mut world, 20);
+    assert!(world.requests.is_empty());
+    (world.leader, world.stalled_requests) = (Some(iosdb_core::NodeId(1)), Some(Vec::new()));
+    write_for(&mut world, 3);
+    assert_eq!(world.stalled_requests.unwrap().len(), 1);
+}
