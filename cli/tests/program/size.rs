@@ -11,7 +11,8 @@ const MIB: usize = 1 << 20;
 
 /// Calls etcd's JSON gateway at a member.
 fn call(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
-    let (_, head, body) = ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
+    let (_, head, body) =
+        ask(cluster.etcd_address(id), &format!("POST /v3/{path}"), "", request.to_string().as_bytes());
     let body = String::from_utf8(body).unwrap();
     // The JSON has no line breaks, so every second line of a chunked body is data.
     let body = if head.contains("chunked") { body.lines().skip(1).step_by(2).collect() } else { body };

@@ -334,6 +334,7 @@ impl<S: Service> Node<S> {
                 // answers.
                 self.answer_reads(out);
                 self.serve_watches(out);
+                self.machine.free_garbage();
                 let is_urgent = self.wake(out);
                 return self.after_input(out, is_urgent);
             }
@@ -355,6 +356,7 @@ impl<S: Service> Node<S> {
         if !self.opening_notes.is_empty()
             || self.journal.wants_flush()
             || self.has_snapshot_work()
+            || self.machine.service().has_garbage()
             || self.serves_reads() && !self.ready_reads.is_empty()
             || running && self.watches.wants_turn()
             || running && (self.wants_to_execute() || self.replica.wants_turn(self.now, next_expiry))

@@ -244,6 +244,14 @@ count_methods! {
             Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
         }
 
+        /// Whether [`Service::free_garbage`] has something to do.
+        fn has_garbage(&self) -> bool {
+            false
+        }
+
+        /// Frees a bounded amount of memory that the state no longer needs. This must not change the replicated state.
+        fn free_garbage(&mut self) {}
+
         /// The oldest revision whose events can still be read.
         fn oldest(&self) -> Revision {
             self.revision()

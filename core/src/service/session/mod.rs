@@ -323,6 +323,11 @@ impl<S: Service> Machine<S> {
         &self.service
     }
 
+    /// See [`Service::free_garbage`].
+    pub(crate) fn free_garbage(&mut self) {
+        self.service.free_garbage();
+    }
+
     /// The current log time: the highest stamp that counted.
     pub fn log_time(&self) -> Time {
         self.log_time

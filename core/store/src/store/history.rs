@@ -29,6 +29,8 @@ const CHANGES_MAX: u64 = u32::MAX as u64 / 2;
 /// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
 /// This number is part of the replicated behaviour, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
+/// Maximum number of changes that are freed at once. That takes about a millisecond.
+const FREED_CHANGES_MAX: u64 = 2048;
 /// A `skip` link spans at most this many changes of the same key.
 const SKIP_COUNT_MAX: u32 = 1 << 10;
 
@@ -105,6 +107,9 @@ struct Chunk {
     /// `None` marks a freed change.
     changes: Vec<Option<Change>>,
     links: Vec<Links>,
+    /// The sums of the weights and hashes of all changes that were added, so that a compaction can skip the chunk.
+    bytes: u64,
+    fingerprint: u64,
 }
 
 /// The retained changes. Invariants:
@@ -281,12 +286,14 @@ impl History {
         }
         let links = self.link(previous);
         let change = Change { revision, key, before, is_deletion };
-        self.bytes += change.weight();
-        self.fingerprint = self.fingerprint.wrapping_add(change.hash(self.end));
+        let (weight, hash) = (change.weight(), change.hash(self.end));
+        self.bytes += weight;
+        self.fingerprint = self.fingerprint.wrapping_add(hash);
         if self.chunks.len() as u64 + self.first_chunk <= self.end / CHUNK_SIZE {
             // A restored history may begin in the middle of a chunk.
             let (skipped, length) = ((self.end % CHUNK_SIZE) as usize, CHUNK_SIZE as usize);
-            let mut chunk = Chunk { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
+            let (changes, links) = (Vec::with_capacity(length), Vec::with_capacity(length));
+            let mut chunk = Chunk { changes, links, bytes: 0, fingerprint: 0 };
             chunk.changes.resize(skipped, None);
             chunk.links.resize(skipped, Links::default());
             self.chunks.push_back(chunk);
@@ -294,6 +301,7 @@ impl History {
         let chunk = self.chunks.back_mut().expect("the chunk of this position exists");
         chunk.changes.push(Some(change));
         chunk.links.push(links);
+        (chunk.bytes, chunk.fingerprint) = (chunk.bytes + weight, chunk.fingerprint.wrapping_add(hash));
         self.end += 1;
     }
 
@@ -328,12 +336,14 @@ impl History {
         let chunk = self.chunks.back_mut().expect("there is a change");
         let change = chunk.changes.pop().flatten().expect("there is a change");
         let links = chunk.links.pop().expect("each change has links");
+        self.end -= 1;
+        let (weight, hash) = (change.weight(), change.hash(self.end));
+        (chunk.bytes, chunk.fingerprint) = (chunk.bytes - weight, chunk.fingerprint.wrapping_sub(hash));
         if chunk.changes.is_empty() {
             self.chunks.pop_back();
         }
-        self.end -= 1;
-        self.bytes -= change.weight();
-        self.fingerprint = self.fingerprint.wrapping_sub(change.hash(self.end));
+        self.bytes -= weight;
+        self.fingerprint = self.fingerprint.wrapping_sub(hash);
         if change.is_deletion {
             self.deleted_keys.remove(&change.key);
         }
@@ -370,7 +380,7 @@ impl History {
         }
     }
 
-    pub fn audit(&self, has_snapshot: bool, compacted_bytes_max: u64) -> AuditResult {
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
         let (mut bytes, mut compacted_bytes, mut fingerprint) = (0, 0, 0_u64);
         let mut latest_by_key = BTreeMap::new();
         for (position, change) in self.range(Position(self.freed_until)..self.end()) {
@@ -393,7 +403,6 @@ impl History {
         audit::compare("deleted keys", self.deleted_keys(Bound::Unbounded).collect(), deleted)?;
         audit::require(has_snapshot || self.pinned_from.is_none(), "changes are kept for a snapshot that has ended")?;
         audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
-        audit::require(!self.can_free(compacted_bytes_max), "too many compacted changes are in memory")?;
         audit::compare("bytes of the history", self.bytes(), bytes)?;
         audit::compare("hash of the history", self.fingerprint, fingerprint)
     }
@@ -402,8 +411,17 @@ impl History {
 
     /// Forgets the changes before this revision.
     pub fn compact(&mut self, revision: Revision) {
-        while self.get(self.first()).is_some_and(|change| change.revision < revision) {
-            self.forget_first();
+        let is_before =
+            |history: &Self, position| history.get(Position(position)).is_some_and(|it| it.revision < revision);
+        while is_before(self, self.first) {
+            if self.first.is_multiple_of(CHUNK_SIZE) && is_before(self, self.first + CHUNK_SIZE - 1) {
+                let Chunk { bytes, fingerprint, .. } =
+                    self.chunks[(self.first / CHUNK_SIZE - self.first_chunk) as usize];
+                self.forget(CHUNK_SIZE, bytes, fingerprint);
+            } else {
+                let change = self.get(self.first()).expect("there is a change");
+                self.forget(1, change.weight(), change.hash(self.first));
+            }
         }
         self.compacted = revision;
     }
@@ -418,32 +436,32 @@ impl History {
         }
     }
 
-    fn forget_first(&mut self) {
-        let change = self.get(self.first()).expect("there is a change");
-        let (weight, hash) = (change.weight(), change.hash(self.first));
+    /// Forgets the first `count` changes, with these sums of their weights and hashes.
+    fn forget(&mut self, count: u64, weight: u64, hash: u64) {
         self.bytes -= weight;
         self.compacted_bytes += weight;
         self.fingerprint = self.fingerprint.wrapping_sub(hash);
-        self.first += 1;
+        self.first += count;
     }
 
-    /// Keeps the retained changes in memory until [`History::unpin`].
-    pub fn pin(&mut self) {
-        self.pinned_from = Some(self.first);
+    /// Keeps the changes from this position on in memory until [`History::unpin`].
+    pub fn pin(&mut self, Position(from): Position) {
+        self.pinned_from = Some(from);
     }
 
     pub fn unpin(&mut self) {
         self.pinned_from = None;
     }
 
-    fn can_free(&self, bytes_max: u64) -> bool {
-        self.compacted_bytes > bytes_max && self.freed_until < self.pinned_from.unwrap_or(self.first)
+    pub fn can_free(&self, bytes_max: u64) -> bool {
+        self.compacted_bytes > bytes_max && self.freed_until < self.pinned_from.unwrap_or(u64::MAX)
     }
 
-    /// Frees the oldest compacted changes until the others take at most `bytes_max` bytes.
+    /// Frees the oldest compacted changes until the others take at most `bytes_max` bytes, or for a bounded time.
     #[inline]
     pub fn free(&mut self, bytes_max: u64) {
-        while self.can_free(bytes_max) {
+        let end = self.freed_until + FREED_CHANGES_MAX;
+        while self.can_free(bytes_max) && self.freed_until < end {
             let (chunk, index) = (&mut self.chunks[0], (self.freed_until % CHUNK_SIZE) as usize);
             let change = chunk.changes[index].take().expect("it is not freed");
             if change.is_deletion && chunk.links[index].next == 0 {

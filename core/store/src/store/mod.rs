@@ -247,7 +247,6 @@ impl Store {
 impl Service for Store {
     fn configure(&mut self, configuration: &Configuration) {
         self.history_bytes = configuration.history_bytes();
-        self.history.free(self.compacted_bytes_max());
     }
 
     fn revision(&self) -> Revision {
@@ -336,6 +335,14 @@ impl Service for Store {
         }
     }
 
+    fn has_garbage(&self) -> bool {
+        self.history.can_free(self.compacted_bytes_max())
+    }
+
+    fn free_garbage(&mut self) {
+        self.history.free(self.compacted_bytes_max());
+    }
+
     fn oldest(&self) -> Revision {
         self.history.compacted()
     }
@@ -382,7 +389,7 @@ impl Service for Store {
         let has_snapshot = self.snapshot_progress.is_some();
         let attached = entries().map(|(key, entry)| (entry.metadata.lease, key));
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
-        self.history.audit(has_snapshot, self.compacted_bytes_max())
+        self.history.audit(has_snapshot)
     }
 
     fn snapshot_begin(&mut self) {

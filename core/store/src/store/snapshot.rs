@@ -65,8 +65,7 @@ enum SnapshotStage {
 impl Store {
     pub(super) fn begin_snapshot(&mut self) {
         self.leases.snapshot_begin();
-        self.history.pin();
-        self.history.free(self.compacted_bytes_max());
+        self.history.pin(self.history.first());
         let mut head = Vec::from([HEAD]);
         let (first, end) = (self.history.first(), self.history.end());
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
@@ -108,6 +107,7 @@ impl Store {
                 };
                 snapshot_progress.changes.start.0 += 1;
                 encode_change(part, change);
+                self.history.pin(snapshot_progress.changes.start);
                 return Captured::Taken;
             }
         };
@@ -122,7 +122,6 @@ impl Store {
         self.snapshot_progress = None;
         self.leases.snapshot_end();
         self.history.unpin();
-        self.history.free(self.compacted_bytes_max());
     }
 
     /// Restores one part. Returns `None` if the part is invalid.

@@ -146,6 +146,14 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.oldest())
         }
 
+        fn has_garbage(&self) -> bool {
+            delegate!(self, service => service.has_garbage())
+        }
+
+        fn free_garbage(&mut self) {
+            delegate!(self, service => service.free_garbage());
+        }
+
         fn oldest_in_memory(&self) -> Revision {
             delegate!(self, service => service.oldest_in_memory())
         }

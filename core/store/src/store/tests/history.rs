@@ -107,3 +107,19 @@ fn a_continuation_sees_a_part_of_a_transaction_and_cannot_be_part_of_a_write() {
     harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
     assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(crate::ExecutionError::Malformed)));
 }
+
+#[test]
+fn a_large_compaction_is_freed_in_steps() {
+    let mut store = Store::new(Limits { compacted_bytes_max: 0, ..Limits::default() });
+    let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+    let mut apply = |operation| store.apply(&at, &encode(&[operation]).unwrap(), &mut Vec::new());
+    (0..10_000).for_each(|_| apply(put(b"k", b"v")));
+    apply(Operation::Compact { revision: Revision(9_000) });
+    let mut steps = 1;
+    while store.has_garbage() {
+        store.audit().unwrap();
+        store.free_garbage();
+        steps += 1;
+    }
+    assert_eq!((steps, store.oldest(), store.oldest_in_memory()), (5, Revision(9_000), Revision(9_000)));
+}
