@@ -23,7 +23,7 @@ mod watches;
 use crate::{
     audit::{self, AuditResult},
     backup::Origin,
-    batch::Batch,
+    batch::{Batch, Command},
     configuration::Configuration,
     histogram::Latencies,
     history::{ConfigurationHistory, EpochConfiguration},
@@ -138,6 +138,8 @@ pub struct Node<S> {
     machine: Machine<S>,
     /// All entries up to this index have been executed.
     applied: Index,
+    /// The execution time of the entries up to this index has been estimated.
+    estimated: Index,
     /// Whether the last step postponed the execution of batches, so that its output could be sent first. If so, the
     /// next step begins by executing those batches.
     is_execution_deferred: bool,
@@ -248,8 +250,9 @@ impl<S: Service> Node<S> {
             unix_ns: 0,
             rng,
             journal,
-            replica,
             applied: machine.applied(),
+            estimated: replica.log().commit_index(),
+            replica,
             is_execution_deferred: false,
             peak_history_bytes: machine.service().history_size(),
             machine,
@@ -588,6 +591,7 @@ impl<S: Service> Node<S> {
             self.advance_snapshots(out);
             self.with_turn(out, Replica::send_evicted);
         }
+        self.estimate_execution();
         let defers = self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
         self.is_execution_deferred = defers && is_urgent;
         if !defers {
@@ -639,6 +643,21 @@ impl<S: Service> Node<S> {
                 room = room.saturating_sub(commands);
                 !fits
             })
+    }
+
+    /// Tells the replica about new batches that will keep all members busy for long.
+    #[inline]
+    fn estimate_execution(&mut self) {
+        let log = self.replica.log();
+        let (first, last) = (self.estimated.max(self.applied).next(), log.last());
+        let batches = (first.0..=last.0).filter_map(|index| log.at(Index(index)).accepted.as_ref());
+        let estimate = |(_, batch): &(View, Batch)| {
+            let requests = &mut batch.commands().filter_map(Command::payload);
+            batch.stamp().map_or(0, |stamp| self.machine.service().execution_time(stamp.time, requests).0)
+        };
+        let time = Span(batches.map(estimate).sum());
+        self.estimated = last;
+        self.replica.expect_long_execution(self.now, time);
     }
 
     /// Executes everything that is committed, and lets a new leader accept requests once it has applied the entries

@@ -10,6 +10,9 @@
 //! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
 //! same probe shows which batches are lost and must be fetched.
 //!
+//! A member is also silent while it executes a batch that touches millions of keys. All members have that batch before
+//! it is executed, so each estimates the time itself.
+//!
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
 //! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
@@ -25,6 +28,8 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
+/// A leader that hangs is replaced after this time, whatever it executes.
+const EXECUTION_TIME_MAX: Span = Span::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 const BULK_GRACE_TIMEOUTS: u64 = 16;
 
@@ -67,6 +72,22 @@ impl Replica {
             }
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
+    }
+
+    /// Expects the members to be silent for `time`, while each executes a batch that this replica has just accepted.
+    /// Their silence then causes no election and no step-down. A broken link still does.
+    #[inline]
+    pub fn expect_long_execution(&mut self, now: Time, time: Span) {
+        if time > self.options.heartbeat {
+            let time = Span(self.busy_until.since(now).0.saturating_add(time.0)).min(EXECUTION_TIME_MAX);
+            self.busy_until = self.busy_until.max(now + time.max(self.options.election_timeout));
+        }
+    }
+
+    /// Until when this follower's leader is not missed.
+    pub(super) fn leader_is_busy_until(&self) -> Time {
+        let follows = self.followed_leader.is_some() && self.disconnected_at.is_none();
+        if follows { self.busy_until } else { Time::ZERO }
     }
 
     pub(super) fn bulk_grace_period(&self) -> Span {

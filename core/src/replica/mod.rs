@@ -156,6 +156,8 @@ pub struct Replica {
     disconnected_at: Option<Time>,
     /// Until this time, bulk data from the followed leader counts as hearing from it.
     bulk_contact_until: Time,
+    /// Until this time, members may be silent because they execute a long batch.
+    busy_until: Time,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
@@ -238,6 +240,7 @@ impl Replica {
             last_contact: Time::ZERO,
             disconnected_at: None,
             bulk_contact_until: Time::ZERO,
+            busy_until: Time::ZERO,
             bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),

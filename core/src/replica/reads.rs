@@ -339,7 +339,9 @@ impl Replica {
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
         // In a new view, the followers have not had time to acknowledge a heartbeat yet.
-        now.since(leader.elected_at) < self.options.election_timeout || self.is_acknowledged(leader, now)
+        now.since(leader.elected_at) < self.options.election_timeout
+            || now < self.busy_until
+            || self.is_acknowledged(leader, now)
     }
 
     /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within an election timeout.

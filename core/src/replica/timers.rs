@@ -60,7 +60,11 @@ impl Replica {
             Timer::Heartbeat => self.is_running() && leads,
             Timer::Election => self.is_running() && !leads,
         };
-        if applies { self.timers[timer] } else { Time::NEVER }
+        match timer {
+            _ if !applies => Time::NEVER,
+            Timer::Election => self.timers[timer].max(self.leader_is_busy_until()),
+            _ => self.timers[timer],
+        }
     }
 
     /// Runs the timers that are due.

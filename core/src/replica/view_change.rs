@@ -276,7 +276,7 @@ impl Replica {
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
     fn is_leader_stalled(&self, now: Time) -> bool {
-        now.since(self.progress.since) >= self.options.election_timeout.times(STALL_TIMEOUTS)
+        now.since(self.progress.since.max(self.busy_until)) >= self.options.election_timeout.times(STALL_TIMEOUTS)
     }
 
     pub(super) fn pre_vote_reply_received(
@@ -322,7 +322,8 @@ impl Replica {
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
                 let is_disconnected = self.disconnected_at.is_some_and(|at| now.since(at) >= self.reconnect_timeout());
-                let is_silent = now.since(self.last_contact) >= self.options.election_timeout;
+                let is_silent =
+                    now.since(self.last_contact) >= self.options.election_timeout && now >= self.leader_is_busy_until();
                 self.followed_leader.is_none() || is_disconnected || is_silent || self.is_leader_stalled(now)
             }
         }

@@ -28,7 +28,7 @@ use crate::{
     ids::{Index, Revision},
     message::{AlarmKind, Refusal, Usage, Utilization},
     service::origin::RestoredLeases,
-    time::Time,
+    time::{Span, Time},
 };
 use alloc::{
     string::{String, ToString},
@@ -187,6 +187,12 @@ count_methods! {
         where
             Self: Sized,
         {
+        }
+
+        /// An upper bound on the time to execute a batch with this log time and these requests, or zero if that is
+        /// short. A member sends nothing while it executes, so members do not count this time as a failure.
+        fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
+            Span::ZERO
         }
 
         /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief

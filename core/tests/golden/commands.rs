@@ -16,6 +16,7 @@
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
 //! pretend n0 get put k v                         sends the rest of the line as a read, even if it writes
 //! again n0 [acked=N]                             repeats the last write, and acknowledges replies up to N
+//! fill n0 2000                                   one write that creates that many keys
 //! burst n0 130                                   sends that many writes
 //! suggest n1                                     the client suggests an election
 //! transfer n0 [n1]                               the client requests a leadership transfer
@@ -96,6 +97,7 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "participant" | "stale" => send_read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
         "pretend" => send_as_read(cluster, node()?, word(2)?, &words[3..].join(" ")),
         "again" => repeat_write(cluster, node()?, words.get(2).copied()),
+        "fill" => fill(cluster, node()?, number(word(2)?)?),
         "burst" => burst(cluster, node()?, number(word(2)?)?),
         "full" | "open" => {
             cluster.connection_event(node()?, |connection| Input::FlowControl { connection, open: name == "open" });
@@ -432,6 +434,11 @@ fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
         request(cluster, id, "put", &["k", &value.to_string()], acked)?;
     }
     Ok(())
+}
+
+fn fill(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
+    let puts: Vec<_> = (0..count).map(|key| format!("k{key} v")).collect();
+    request(cluster, id, "put", &[&puts.join("; put ")], Sequence(0))
 }
 
 // ---- Network and time.

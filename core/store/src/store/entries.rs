@@ -7,6 +7,7 @@
 //! than the map.
 
 use super::{Entry, key::Key};
+use crate::Keys;
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::{hint, mem, ops::Bound};
 use iosdb_core::service::PREFETCH_MAX;
@@ -119,6 +120,16 @@ impl Entries {
             let (key, entry) = &self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE];
             (key, entry)
         })
+    }
+
+    /// The number of keys within `keys`, but at most `limit`. It reads no entry, so it is much faster than a visit.
+    pub fn count(&self, keys: Keys<'_>, limit: usize) -> usize {
+        let end = match keys {
+            Keys::One(key) => Bound::Included(Key::new(key)),
+            Keys::Between(first, end) => Bound::Excluded(Key::new(end.max(first))),
+            Keys::From(_) => Bound::Unbounded,
+        };
+        self.slot_by_key.range((Bound::Included(Key::new(keys.first())), end)).take(limit).count()
     }
 
     pub fn last_key(&self) -> Option<&Key> {

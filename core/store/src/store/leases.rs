@@ -88,8 +88,13 @@ impl Leases {
     }
 
     /// The keys of a lease, in order.
-    pub fn keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
-        self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys)
+    pub fn keys(&self, lease: LeaseId) -> impl ExactSizeIterator<Item = &Key> {
+        self.leases.get(&lease).map(|lease| lease.keys.iter()).unwrap_or_default()
+    }
+
+    /// The number of keys of each lease that has expired by `log_time`, in the order of their ends.
+    pub fn expired_sizes(&self, log_time: Time) -> impl Iterator<Item = usize> {
+        self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())
     }
 
     pub fn count(&self) -> usize {

@@ -2,6 +2,7 @@
 //!
 //! The [`history`] holds all changes since the last compaction. Reads of old revisions and watches use it.
 
+mod cost;
 mod entries;
 mod events;
 mod execute;
@@ -26,7 +27,7 @@ use core::mem;
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Time,
+    Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
@@ -271,6 +272,12 @@ impl Service for Store {
     fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
         let first_key = |request| List::<Operation<'_>>::new(request).into_iter().next()??.key();
         self.entries.prefetch(requests.filter_map(first_key), |entry| self.history.prefetch(entry.change));
+    }
+
+    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
+        let mut keys_left = self.len().saturating_mul(1 + self.work_limits.key_passes);
+        let times = requests.map(|request| self.operations_time(List::new(request), &mut keys_left).0);
+        Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {

@@ -146,6 +146,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.oldest())
         }
 
+        fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> iosdb_core::Span {
+            delegate!(self, service => service.execution_time(log_time, requests))
+        }
+
         fn has_garbage(&self) -> bool {
             delegate!(self, service => service.has_garbage())
         }

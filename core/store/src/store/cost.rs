@@ -1,0 +1,53 @@
+//! Estimates how long a batch takes to execute, if it touches many keys.
+
+use super::Store;
+use crate::{Keys, List, Operation, Order};
+use iosdb_core::{Span, Time};
+
+/// The time for one key, with a reserve for slow machines, and for members that execute one after the other.
+const DELETION_TIME: Span = Span(8_000);
+const VISIT_TIME: Span = Span(500);
+
+impl Store {
+    pub(super) fn expiry_time(&self, log_time: Time) -> Span {
+        let keys = self.leases.expired_sizes(log_time).take(self.work_limits.expired_keys).max().unwrap_or(0);
+        DELETION_TIME.times(keys as u64)
+    }
+
+    /// An upper bound for the operations. It counts both branches of a transaction, and no single keys. `keys_left`
+    /// bounds the work of the estimate itself.
+    pub(super) fn operations_time(&self, operations: List<'_, Operation<'_>>, keys_left: &mut usize) -> Span {
+        let mut time = Span::ZERO;
+        for operation in operations.items() {
+            time.0 += match operation {
+                Operation::Delete { keys, limit, .. } => DELETION_TIME.times(self.count(keys, limit, keys_left)),
+                Operation::Revoke { lease } => DELETION_TIME.times(self.leases.keys(lease).len() as u64),
+                Operation::Range(range) => {
+                    let stops_at_limit = range.order == Order::default() && !range.is_filtered();
+                    VISIT_TIME.times(self.count(
+                        range.keys,
+                        if stops_at_limit { range.limit } else { u32::MAX },
+                        keys_left,
+                    ))
+                }
+                Operation::If { compares, then, otherwise } => {
+                    let compared = compares.items().map(|compare| self.count(compare.keys, u32::MAX, keys_left)).sum();
+                    let branches = [then, otherwise].map(|branch| self.operations_time(branch, keys_left).0);
+                    Span(VISIT_TIME.times(compared).0 + branches[0] + branches[1])
+                }
+                _ => Span::ZERO,
+            }
+            .0;
+        }
+        time
+    }
+
+    fn count(&self, keys: Keys<'_>, limit: u32, keys_left: &mut usize) -> u64 {
+        if let Keys::One(_) = keys {
+            return 0;
+        }
+        let count = self.entries.count(keys, (*keys_left).min(limit as usize));
+        *keys_left -= count;
+        count as u64
+    }
+}
