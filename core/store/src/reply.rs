@@ -380,18 +380,26 @@ pub(super) struct Writer<'a> {
     visits_left: usize,
     /// The next item fits, however long it is.
     has_room_for_any_item: bool,
+    /// The next count may use the index of keys. That work is not limited, so a request does it only once.
+    may_count_by_index: bool,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Vec<u8>, bytes_left: usize, visits_left: usize) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self { out, start, bytes_left, visits_left, has_room_for_any_item: false }
+        Self { out, start, bytes_left, visits_left, has_room_for_any_item: false, may_count_by_index: false }
     }
 
-    /// Lets the first item exceed the size limit, so that every entry that was written can be read.
-    pub fn with_room_for_one_item(self) -> Self {
-        Self { has_room_for_any_item: true, ..self }
+    /// The writer for a request that only reads. Its first item may exceed the size limit, so that every entry that was
+    /// written can be read.
+    pub fn for_read(self) -> Self {
+        Self { has_room_for_any_item: true, may_count_by_index: true, ..self }
+    }
+
+    /// Whether this is the first count of a request that only reads.
+    pub fn take_index_count(&mut self) -> bool {
+        core::mem::take(&mut self.may_count_by_index)
     }
 
     /// Discards the reply so far, and writes the reason for a refusal instead.

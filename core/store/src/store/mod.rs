@@ -285,7 +285,7 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = self.writer(reply).with_room_for_one_item();
+        let mut writer = self.writer(reply).for_read();
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }

@@ -13,6 +13,9 @@ use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
 
+/// Scanning this many changes takes about as long as visiting one key.
+const CHANGES_PER_VISIT: u64 = 8;
+
 /// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pagination {
@@ -127,12 +130,19 @@ impl Store {
         if range.order != Order::default() {
             return self.read_sorted_range(range, view, pagination, writer);
         }
+        let is_plain_count = range.part == Part::Count && !range.is_filtered();
+        let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
         let mut found = writer.pairs(false);
         // Inside a request that has changed keys, the latest change is above the store's revision.
         let is_current = view.revision >= self.history.latest();
-        if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && is_current {
+        if is_plain_count && range.keys == Keys::ALL && is_current {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
             found.end(self.len() as u64 > u64::from(range.limit), b"");
+            return Ok(());
+        }
+        if may_use_index && let Some(count) = self.count_by_index(range.keys, view) {
+            found.add_to_count(count);
+            found.end(false, b"");
             return Ok(());
         }
         let WorkLimits { request_keys, range_keys, .. } = self.work_limits;
@@ -160,6 +170,26 @@ impl Store {
         }
         found.end(false, b"");
         Ok(())
+    }
+
+    /// Counts the keys in `view` without visiting them: counts the current keys, and undoes the changes since then.
+    /// Returns `None` if those changes are so many that visiting the keys is faster.
+    fn count_by_index(&self, keys: Keys<'_>, view: ReadView) -> Option<u64> {
+        let (history, mut count) = (&self.history, self.entries.count(keys, usize::MAX) as u64);
+        if view.revision >= history.latest() {
+            return Some(count);
+        }
+        let first = history.first_at(view.revision.next()).max(view.until);
+        if history.end().0 - first.0 > count * CHANGES_PER_VISIT {
+            return None;
+        }
+        let mut created = 0;
+        for (_, change) in history.range(first..history.end()) {
+            if (change.is_deletion || change.before.is_none()) && keys.contains(change.key.as_slice()) {
+                *if change.is_deletion { &mut count } else { &mut created } += 1;
+            }
+        }
+        Some(count - created)
     }
 
     /// Reads a range in any order other than ascending by key. The result cannot be paginated.

@@ -25,6 +25,7 @@ pub(super) struct Execution<'a> {
     pub first_lease_id: Option<u64>,
     operation_count: u32,
     may_rewrite: bool,
+    pub has_counted: bool,
     reply_bytes: usize,
     visited_keys: usize,
 }
@@ -39,6 +40,7 @@ impl<'a> Execution<'a> {
             first_lease_id: None,
             operation_count: 0,
             may_rewrite: false,
+            has_counted: false,
             reply_bytes: 0,
             visited_keys: 0,
         }

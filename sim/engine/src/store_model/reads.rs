@@ -41,12 +41,20 @@ impl Execution<'_> {
         if at > self.state.revision {
             return Err(ExecutionError::FutureRevision(self.state.revision));
         }
+        let is_plain_count = range == Range { at, continuation, part: Part::Count, ..Range::new(keys) };
+        let is_first_count = is_plain_count && self.is_read() && !std::mem::replace(&mut self.has_counted, true);
         // The store knows how many keys it has, so it counts them without a visit and reports no continuation key.
         if range == (Range { at, limit, continuation, part: Part::Count, ..Range::new(Keys::ALL) })
             && !self.has_changed_since(at)
         {
             let (count, limit) = (self.state.entries.within(keys).len(), limit as usize);
             return Ok(found_outcome(1, count.min(limit), &[], (count > limit).then_some(b"")));
+        }
+        if is_first_count
+            && self.changes_since(at, continuation.unwrap_or(0)) <= 8 * self.state.entries.within(keys).len()
+        {
+            let count = self.entries_at(at, continuation.unwrap_or(0)).within(keys).len();
+            return Ok(found_outcome(1, count, &[], None));
         }
         let mut visited = self.visited_keys(keys, at, continuation.unwrap_or(0));
         for (_, entry) in &mut visited {
@@ -131,6 +139,12 @@ impl Execution<'_> {
             entries.replace(&change.after.key, (!change.deleted).then(|| change.after.clone()));
         }
         entries
+    }
+
+    /// The number of changes that a read at `at` does not see, if it sees `changes` changes of the next revision.
+    fn changes_since(&self, at: Revision, changes: u64) -> usize {
+        let until = |end: Revision| self.model.changes_in(at.next(), end.min(self.state.revision).next()).len();
+        if at == Revision(0) { 0 } else { until(self.state.revision) - until(at.next()).min(changes as usize) }
     }
 
     fn has_changed_since(&self, at: Revision) -> bool {
