@@ -47,9 +47,9 @@ const MAGIC: [u8; 4] = *b"ioSn";
 const FRAME_HEADER_BYTES: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
-/// Maximum number of obsolete files kept for reuse as segments. Snapshots are not aligned with segments: for a
+/// This many obsolete files can always be kept for reuse as segments. Snapshots are not aligned with segments: for a
 /// while no file is freed, then two at once. If only one were kept, every second segment would need a new file.
-const SPARES_MAX: usize = 2;
+const SPARES_MIN: usize = 2;
 
 /// The checksum of a stream after one more block. `before` is the checksum of the blocks before it, 0 at the start.
 pub fn checksum(before: u64, block: &[u8]) -> u64 {
@@ -225,10 +225,12 @@ impl Snapshots {
     }
 
     /// Drops segments that are no longer needed. Some files are kept for reuse.
-    fn release_segments(&mut self, segments: Vec<u64>) {
+    fn release_segments(&mut self, segments: Vec<u64>, spares_max: usize) {
+        let surplus = self.spares.split_off(self.spares.len().min(spares_max));
+        self.to_remove.extend(surplus.into_iter().map(FileId::Segment));
         for segment in segments {
             let reusable = self.reusable.pop_front_if(|reusable| *reusable == segment).is_some();
-            if reusable && self.spares.len() < SPARES_MAX {
+            if reusable && self.spares.len() < spares_max {
                 self.spares.push_back(segment);
             } else {
                 self.to_remove.push_back(FileId::Segment(segment));
@@ -363,10 +365,16 @@ impl Journal {
             let oldest = self.identity.stored.oldest_segment;
             let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
             let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
-            self.snapshots.release_segments(segments);
+            self.snapshots.release_segments(segments, self.spares_max(&draft.seal));
             self.snapshots.to_remove.extend(draft.replaced_file);
         }
         self.remove_obsolete(out);
+    }
+
+    /// How many obsolete files are kept after this snapshot. The log grows to its size again before the next one, and a
+    /// new file is written twice: first with zeros.
+    fn spares_max(&self, seal: &SnapshotSeal) -> usize {
+        SPARES_MIN + (seal.length / self.options.segment_bytes) as usize
     }
 
     /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was sealed.
@@ -404,7 +412,8 @@ impl Journal {
             _ => !known.contains(file),
         };
         audit::compare("leaked file", files.iter().find(is_leaked), None)?;
-        audit::require(snapshots.spares.len() <= SPARES_MAX, "too many files are kept for reuse")?;
+        let spares_max = snapshots.current.as_ref().map_or(usize::MAX, |seal| self.spares_max(seal));
+        audit::require(snapshots.spares.len() <= spares_max, "too many files are kept for reuse")?;
         let may_remove = self.ready() && snapshots.obsolete_ops.is_empty() && !snapshots.are_removals_paused;
         audit::require(!may_remove || snapshots.to_remove.is_empty(), "an obsolete file is not being removed")
     }
