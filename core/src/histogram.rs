@@ -37,6 +37,12 @@ impl Histogram {
         self.sum_ns += u128::from(duration.0);
     }
 
+    /// Adds all durations of another histogram.
+    pub fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
+        self.sum_ns += other.sum_ns;
+    }
+
     /// Each upper bound, with the count of its bucket. The counts are not cumulative.
     pub fn buckets(&self) -> impl Iterator<Item = (Span, u64)> {
         BUCKET_BOUNDS.into_iter().zip(self.counts)

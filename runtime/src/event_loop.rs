@@ -12,10 +12,10 @@
 //! unless there are so many that sending them would delay the disk operations.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
-//! the client side.
+//! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
 use crate::{
-    clients::Clients,
+    clients::{Clients, EVENTS_PER_POLL, Workers},
     conditions::{self, Monitor},
     disk::Disk,
     host_info::HostInfo,
@@ -23,17 +23,17 @@ use crate::{
     notes::{NoteLog, log_shortened_heartbeat},
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
     slow::SlowLog,
-    source::Source,
+    source::{Source, poll},
 };
 use iosdb_core::{
-    DiskAction, Fault, Input, Node, Note, OpId, Output, Span, Time,
+    DiskAction, Fault, Input, Node, Note, OpId, Output, Time,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
 };
 use iosdb_net::{
     LogLimiter, ReadBuffer, Timer,
-    clock::{Clock, unix_ns, until},
+    clock::{Clock, unix_ns},
 };
 use mio::{Events, Poll};
 use std::{
@@ -54,10 +54,6 @@ const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
 const DISK_FIRST_CONNECTIONS: usize = 64;
-/// How long the loop continues after the node has stopped, to send its last responses.
-const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
-/// Maximum number of readiness events taken from one poll.
-const EVENTS_PER_POLL: usize = 1024;
 
 /// Why the event loop ended.
 #[derive(Debug)]
@@ -78,6 +74,7 @@ pub(crate) struct EventLoop<S> {
     timer: Timer,
     pub(crate) peers: Peers,
     pub(crate) clients: Clients,
+    workers: Workers,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
@@ -120,7 +117,13 @@ struct LoopState {
 }
 
 impl<S: Service> EventLoop<S> {
-    pub(crate) fn new(node: Node<S>, peers: Peers, clients: Clients, resources: Resources) -> Self {
+    pub(crate) fn new(
+        node: Node<S>,
+        peers: Peers,
+        (mut clients, mut workers): (Clients, Workers),
+        resources: Resources,
+    ) -> Self {
+        clients.hand_over(&mut workers);
         let state = LoopState {
             inputs: VecDeque::new(),
             out: Vec::new(),
@@ -140,6 +143,7 @@ impl<S: Service> EventLoop<S> {
             timer,
             peers,
             clients,
+            workers,
             disk,
             stop,
             note_log,
@@ -165,7 +169,10 @@ impl<S: Service> EventLoop<S> {
             match self.perform_outputs() {
                 None => {}
                 Some(End::Stopped) => {
-                    self.send_last_responses(&mut events);
+                    let now = self.clock.now();
+                    self.publish_status(now);
+                    self.workers.flush(member_status(&self.node, &self.disk, now));
+                    self.clients.stop(&mut self.poll, &mut self.clock);
                     return End::Stopped;
                 }
                 Some(end) => return end,
@@ -182,7 +189,8 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let has_pending_work = !self.state.inputs.is_empty() || self.peers.is_ready();
+        let has_pending_work =
+            !self.state.inputs.is_empty() || self.peers.is_ready() || self.clients.needs_diagnostics();
         let deadlines = [
             self.node.deadline().map(|(at, _)| at),
             Some(self.monitor.deadline()),
@@ -218,7 +226,9 @@ impl<S: Service> EventLoop<S> {
             inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         }
         self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
+        let workers_need_diagnostics = self.workers.receive(inputs);
         self.clients.receive(now, self.poll.registry(), inputs);
+        self.clients.hand_over(&mut self.workers);
         // A sync may have ended during these reads. Handling its completion now lets the requests just received join
         // the next group commit at once.
         while let Some((op, result)) = self.disk.next_completion(now) {
@@ -232,6 +242,10 @@ impl<S: Service> EventLoop<S> {
             *is_stopping = true;
             inputs.push_back(Input::Shutdown);
         }
+        if workers_need_diagnostics {
+            self.clients.publish_metrics();
+            self.workers.send_diagnostics(&self.diagnostics(now));
+        }
         self.publish_status(now);
     }
 
@@ -240,14 +254,17 @@ impl<S: Service> EventLoop<S> {
         // Two passes: the first may find requests that need a more detailed status, or leave responses undelivered.
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
-            let (status, service) = (self.node.status(), self.node.service());
-            let (oldest_revision, usage, storage) = (service.oldest(), service.usage(), self.disk.storage(now));
-            let member = MemberStatus { status, oldest_revision, usage, storage, unix_ns: unix_ns() };
-            let diagnostics = (detail == Detail::Diagnostics).then(|| {
-                let (latencies, refusals) = (self.node.latencies().clone(), self.usage().refusals);
-                Box::new(Diagnostics { report: self.report(now), latencies, refusals })
-            });
+            let member = member_status(&self.node, &self.disk, now);
+            let diagnostics = (detail == Detail::Diagnostics).then(|| Box::new(self.diagnostics(now)));
             self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.inputs);
+        }
+    }
+
+    fn diagnostics(&self, now: Time) -> Diagnostics {
+        Diagnostics {
+            report: self.report(now),
+            latencies: self.node.latencies().clone(),
+            refusals: self.usage().refusals,
         }
     }
 
@@ -299,6 +316,9 @@ impl<S: Service> EventLoop<S> {
         }
         self.clients.flush(now, &mut self.state.inputs);
         self.submit_operations(now);
+        if !self.workers.is_empty() {
+            self.workers.flush(member_status(&self.node, &self.disk, now));
+        }
         if self.monitor.deadline() <= now {
             self.disk.expire_times(now);
             let report = self.report(now);
@@ -331,6 +351,7 @@ impl<S: Service> EventLoop<S> {
     /// The resource usage of the client side, with the node's own refusals added.
     fn usage(&self) -> ClientUsage {
         let mut usage = self.clients.usage();
+        self.workers.add_usage(&mut usage);
         usage.refusals.requests += self.overload_refusals;
         usage
     }
@@ -356,6 +377,10 @@ impl<S: Service> EventLoop<S> {
                         }
                     }
                 },
+                Output::Reply { connection, response } if Workers::owns(connection) => {
+                    self.workers.reply(connection, response);
+                }
+                Output::Close { connection, .. } if Workers::owns(connection) => self.workers.close(connection),
                 Output::Reply { connection, response } => self.clients.reply(now, connection, response, inputs),
                 Output::Close { connection, .. } => self.clients.close_for_node(now, connection),
                 Output::Disk { op, action } => operations.push((op, action)),
@@ -398,44 +423,16 @@ impl<S: Service> EventLoop<S> {
         }
         self.state.out = out;
     }
+}
 
-    /// Sends the last answers, for at most [`SHUTDOWN_TIMEOUT`].
-    fn send_last_responses(&mut self, events: &mut Events) {
-        let now = self.clock.now();
-        let deadline = now + SHUTDOWN_TIMEOUT;
-        let mut ignored = VecDeque::new();
-        self.publish_status(now);
-        self.clients.stop(now);
-        loop {
-            let now = self.clock.now();
-            self.clients.flush(now, &mut ignored);
-            if !self.clients.has_unsent() || now >= deadline {
-                return;
-            }
-            if poll(&mut self.poll, events, Some(until(now, deadline))).is_err() {
-                return;
-            }
-            self.mark_readiness(events);
-        }
-    }
+/// The status of a node, for the client side.
+pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) -> MemberStatus {
+    let (status, service) = (node.status(), node.service());
+    let (oldest_revision, usage, storage) = (service.oldest(), service.usage(), disk.storage(now));
+    MemberStatus { status, oldest_revision, usage, storage, unix_ns: unix_ns() }
 }
 
 /// Length in bytes of the service's reply or events if `output` is an answer to a client, else zero.
 fn response_length(output: &Output) -> usize {
-    match output {
-        Output::Reply { response: ClientResponse::Read { payload, .. }, .. }
-        | Output::Reply { response: ClientResponse::Written { payload, .. }, .. }
-        | Output::Reply { response: ClientResponse::Events { payload, .. }, .. } => payload.len(),
-        _ => 0,
-    }
-}
-
-fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
-    match poll.poll(events, timeout) {
-        Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-            events.clear();
-            Ok(())
-        }
-        result => result,
-    }
+    if let Output::Reply { response, .. } = output { response.payload_len() } else { 0 }
 }

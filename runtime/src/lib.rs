@@ -35,7 +35,7 @@ mod server;
 mod slow;
 mod source;
 
-pub use clients::ClientLimits;
+pub use clients::{ClientLimits, THREADS_MAX};
 pub use directory::{Directory, DirectoryError, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;

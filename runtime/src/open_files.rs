@@ -7,7 +7,12 @@ const RESERVED_FILES: usize = 256;
 
 /// The number of open files that the member needs when it has the maximum number of connections.
 pub(crate) fn needed(limits: ClientLimits) -> u64 {
-    (limits.connections + SURPLUS_MAX + RESERVED_FILES) as u64
+    (limits.connections + reserved(limits)) as u64
+}
+
+/// The open files besides those of the connections within the limit. A worker also has a poll, a waker and a ring.
+fn reserved(limits: ClientLimits) -> usize {
+    RESERVED_FILES + SURPLUS_MAX + limits.threads * (SURPLUS_MAX + 4)
 }
 
 /// Raises the limit of open files to what `limits` requires, as far as the system allows. If that is not enough, fewer

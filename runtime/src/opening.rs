@@ -2,7 +2,7 @@
 //! may take minutes. Health checks must see during that time that the process is alive but not ready. All other
 //! requests are refused.
 
-use crate::{clients::Clients, source::Source};
+use crate::clients::Clients;
 use iosdb_gateway::Scope;
 use iosdb_net::{
     Listener,
@@ -81,10 +81,6 @@ fn serve(
         clients.receive(now, poll.registry(), &mut inputs);
         clients.serve_without_node(now);
         clients.flush(now, &mut inputs);
-        match poll.poll(&mut events, clients.deadline().map(|at| until(clock.now(), at))) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            result => result?,
-        }
-        events.iter().for_each(|event| clients.ready(Source::from_token(event.token()), event));
+        clients.poll(poll, &mut events, clients.deadline().map(|at| until(clock.now(), at)))?;
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Diagnostics {
 }
 
 /// The part of a member's report that only the client side knows.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ClientUsage {
     pub(crate) connections: Utilization,
     /// Bytes of incomplete requests and unsent responses.

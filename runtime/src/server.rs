@@ -1,14 +1,14 @@
 //! A server: one node on a thread of this process, started from a configuration and a data directory.
 
 use crate::{
-    clients::{ClientLimits, Clients},
+    clients::{ClientLimits, ClientMetrics, Clients, Workers},
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
-    event_loop::{End, EventLoop, Resources},
+    event_loop::{End, EventLoop, Resources, member_status},
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
     links::peers::Peers,
-    metrics::Registry,
+    metrics::{GatewayMetrics, Registry},
     notes::NoteLog,
     open_files,
     opening::{self, Opening},
@@ -217,7 +217,8 @@ fn open<S: Service + Send>(
     let seed = random().map_err(system_error("generate a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
-    let mut clients = new_client_side(config, limits, !seed, &metrics);
+    let new_clients = client_side_builder(config, limits, !seed, &metrics);
+    let mut clients = new_clients(0);
     let is_unpersisted = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
@@ -253,6 +254,8 @@ fn open<S: Service + Send>(
     clients.open();
     let disk = Disk::start(&mut directory, config.persistence, &waker, &metrics)
         .map_err(system_error("start a disk thread"))?;
+    let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
+    let workers = workers.map_err(system_error("start a worker thread"))?;
     let slow_log = SlowLog::new(config.options.slow_request);
     let resources = Resources {
         clock,
@@ -264,7 +267,7 @@ fn open<S: Service + Send>(
         slow_log,
         host_info,
     };
-    Ok((EventLoop::new(node, peers, clients, resources), directory, waker))
+    Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker))
 }
 
 fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
@@ -273,17 +276,26 @@ fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
     Ok((poll, Arc::new(waker)))
 }
 
-/// The client side of a member, without listeners.
-fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: &Registry) -> Clients {
-    let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
-    let announced = config.options.addresses.values().flat_map(Addresses::iter);
-    let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let gateway = Gateway::new(scheme, limits.of_gateway(), seed);
-    let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
-    let gateway = gateway.with_retention(config.retention);
-    let router = Router::new(config.options.participant_read, config.etcd_version, metrics);
-    Clients::new(limits, gateway, router, metrics)
+/// Returns a function that builds the client side of a thread, without listeners. The node's thread has the number 0.
+fn client_side_builder(
+    config: &ServerConfig,
+    limits: ClientLimits,
+    seed: u64,
+    metrics: &Registry,
+) -> impl Fn(usize) -> Clients + Clone + Send + use<> {
+    let (config, metrics) = (config.clone(), (ClientMetrics::new(metrics), GatewayMetrics::new(metrics)));
+    move |thread| {
+        let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
+        let announced = config.options.addresses.values().flat_map(Addresses::iter);
+        let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let limits = if thread == 0 { limits } else { limits.of_worker() };
+        let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
+        let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
+        let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
+        let router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
+        Clients::new(limits, gateway, router, metrics.0.clone())
+    }
 }
 
 /// Starts the listeners that must answer health checks while the node opens. `client` is bound last, because binding
@@ -332,7 +344,8 @@ fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, Ser
 /// but not ready, so that an orchestrator does not kill it.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
-    let mut clients = new_client_side(config, open_files::fit_client_limits(config.limits), 0, &Registry::default());
+    let mut clients =
+        client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(0);
     let work = |opening: &Opening<'_>| listen_while_opening(&config.clients, opening).map(|()| work());
     Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work)
         .map_err(system_error("serve health checks"))??)

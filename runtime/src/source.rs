@@ -1,7 +1,8 @@
 //! The sources of events in a member's poll, and their tokens.
 
 use iosdb_core::ConnectionId;
-use mio::Token;
+use mio::{Events, Poll, Token};
+use std::{io, time::Duration};
 
 /// What a poll token stands for. Connections are numbered by slab keys, which are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +38,17 @@ impl Source {
             even if even % 2 == 0 => Source::Peer((even - 4) / 2),
             odd => Source::Client(ConnectionId((odd - 5) / 2)),
         }
+    }
+}
+
+/// Waits for events. A signal ends the wait without any.
+pub(crate) fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+    match poll.poll(events, timeout) {
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+            events.clear();
+            Ok(())
+        }
+        result => result,
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
 };
 use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
-use iosdb_server::Persistence;
+use iosdb_server::{Persistence, THREADS_MAX};
 use std::path::PathBuf;
 use toml::de::DeValue;
 
@@ -127,6 +127,10 @@ settings! {
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
     history_time: duration() => file.history_time;
+    /// The number of worker threads for client connections: sockets, TLS, HTTP/2 and protobuf. Each has an equal share
+    /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
+    /// processor time in total.
+    threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
     /// The limit of client connections, for all protocols and addresses together.
     clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.connections;
     /// The memory budget of all client connections together, for incomplete requests and unsent responses. The

@@ -50,6 +50,7 @@ mod signals;
 mod size;
 mod startup;
 mod store_commands;
+mod threads;
 mod tls;
 mod two_clusters;
 mod watch;

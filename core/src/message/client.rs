@@ -296,6 +296,17 @@ pub enum ClientResponse<P = Bytes> {
     },
 }
 
+impl ClientResponse {
+    /// Length in bytes of the service's reply or events in this response.
+    #[inline]
+    pub fn payload_len(&self) -> usize {
+        match self {
+            Self::Read { payload, .. } | Self::Written { payload, .. } | Self::Events { payload, .. } => payload.len(),
+            _ => 0,
+        }
+    }
+}
+
 impl<P> ClientResponse<P> {
     /// Whether the node has sent this response unsolicited, for all clients on the connection.
     pub fn is_announcement(&self) -> bool {

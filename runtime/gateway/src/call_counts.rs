@@ -22,7 +22,7 @@ const WRITE_METHODS: [&str; 6] = [
 const UNANSWERED: [Error; 4] = [error::NO_LEADER, error::TIMED_OUT, error::TOO_MANY_REQUESTS, error::CANCELLED];
 
 /// The calls of all methods that are served, by gRPC or JSON, since the gateway was created.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CallCounts {
     /// In the order of [`METHODS`].
     methods: Vec<MethodCounts>,
@@ -53,10 +53,24 @@ pub(crate) struct StartedCall {
     at: Time,
 }
 
-impl CallCounts {
-    pub(crate) fn new() -> Self {
+impl Default for CallCounts {
+    fn default() -> Self {
         let methods = vec![MethodCounts::default(); METHODS.len()];
         Self { methods, now: Time::ZERO, failed_writes: 0, received_bytes: 0, sent_bytes: 0 }
+    }
+}
+
+impl CallCounts {
+    /// Adds the counts of another gateway.
+    pub fn add(&mut self, other: &Self) {
+        self.failed_writes += other.failed_writes;
+        self.received_bytes += other.received_bytes;
+        self.sent_bytes += other.sent_bytes;
+        for (sum, counts) in self.methods.iter_mut().zip(&other.methods) {
+            sum.started += counts.started;
+            sum.ended.iter_mut().zip(counts.ended).for_each(|(sum, count)| *sum += count);
+            sum.durations.add(&counts.durations);
+        }
     }
 
     /// The path and the counts of each method that has been called.

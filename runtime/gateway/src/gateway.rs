@@ -101,7 +101,7 @@ impl Gateway {
             in_flight_counts: BTreeMap::new(),
             response_counts: BTreeMap::new(),
             refused_calls: 0,
-            call_counts: CallCounts::new(),
+            call_counts: CallCounts::default(),
         }
     }
 

@@ -2,6 +2,8 @@
 
 /// The low bits of a key are its slot index; the bits above count how often the slot was reused.
 const SLOT_BITS: u32 = 24;
+/// The count wraps around after 2^32 uses of a slot, long after any stale key is gone. So users may tag the top bits.
+const KEY_MASK: u64 = (1 << (SLOT_BITS + 32)) - 1;
 
 /// Values by key, with constant-time access.
 #[derive(Debug)]
@@ -28,7 +30,7 @@ impl<T> Slab<T> {
     /// The key that the next inserted value will get.
     pub fn next_key(&self) -> u64 {
         match self.free.last() {
-            Some(slot) => self.slots[*slot as usize].key + (1 << SLOT_BITS),
+            Some(slot) => (self.slots[*slot as usize].key + (1 << SLOT_BITS)) & KEY_MASK,
             None => self.slots.len() as u64,
         }
     }

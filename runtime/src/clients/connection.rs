@@ -6,6 +6,13 @@ use iosdb_gateway::Scope;
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};
 
+/// A socket that a listener has accepted.
+pub(crate) struct Accepted {
+    pub(super) pipe: Pipe,
+    pub(super) address: SocketAddr,
+    pub(super) scope: Scope,
+}
+
 /// Backpressure begins above this many bytes of unsent responses: the member stops reading from the client.
 const BACKPRESSURE_THRESHOLD: usize = 1 << 20;
 

@@ -19,9 +19,12 @@ mod send;
 mod table;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 pub use table::ClientLimits;
 pub(crate) use table::SURPLUS_MAX;
+pub use workers::THREADS_MAX;
+pub(crate) use workers::Workers;
 
 use crate::{
     http::Router,
@@ -29,24 +32,50 @@ use crate::{
     seam::{ClientUsage, Detail, NodeStatus},
     source::Source,
 };
-use connection::{Connection, Protocol};
+use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
-    ConnectionId, Input, Time,
+    ConnectionId, Input, Span, Time,
     message::{Certificate, ClientResponse, Refusals},
     wire::Encoder,
 };
 use iosdb_gateway::{Gateway, Scope};
-use iosdb_net::{BATCH_MIN, IoBatch, Listener, LogLimiter, ReadBuffer, tls::TlsStatus};
-use mio::event::Event;
-use std::{collections::VecDeque, io};
+use iosdb_net::{
+    BATCH_MIN, IoBatch, Listener, LogLimiter, ReadBuffer,
+    clock::{Clock, until},
+    tls::TlsStatus,
+};
+use mio::{Events, Poll, event::Event};
+use std::{collections::VecDeque, io, time::Duration};
 use table::Table;
 
 /// Number of failed handshakes that are logged before rate limiting begins. Several are logged, because they might come
 /// from different clients.
 const HANDSHAKE_LOG_BURST: u32 = 10;
+/// For how long the last responses are sent after the node has stopped.
+const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
+/// Maximum number of readiness events taken from one poll.
+pub(crate) const EVENTS_PER_POLL: usize = 1024;
+
+/// The metrics of all client sides of a member.
+#[derive(Clone)]
+pub(crate) struct ClientMetrics {
+    evictions: Counter,
+    handshake_failures: Counter,
+}
+
+impl ClientMetrics {
+    pub(crate) fn new(metrics: &Registry) -> Self {
+        let help = "Idle HTTP and gRPC connections, and silent ones, that were closed to admit new connections";
+        let evictions = metrics.counter("ios_client_connections_evicted_total", help);
+        let help = "Failed TLS handshakes. The log has the client and the reason";
+        Self { evictions, handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help) }
+    }
+}
 
 pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
+    /// If the member has [workers], the accepted connections that wait for one.
+    for_workers: Option<Vec<Accepted>>,
     table: Table,
     gateway: Gateway,
     router: Router,
@@ -67,11 +96,11 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Creates the client side, without listeners, for a node that is not open yet.
-    pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: &Registry) -> Self {
-        let help = "Failed TLS handshakes. The log has the client and the reason";
+    pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: ClientMetrics) -> Self {
         Self {
             listeners: Vec::new(),
-            table: Table::new(limits, metrics),
+            for_workers: None,
+            table: Table::new(limits, metrics.evictions),
             gateway,
             router,
             is_open: false,
@@ -80,7 +109,7 @@ impl Clients {
             io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
-            handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help),
+            handshake_failures: metrics.handshake_failures,
             handshake_log: LogLimiter::with_burst(HANDSHAKE_LOG_BURST),
             unidentified_log: LogLimiter::default(),
             error_log: LogLimiter::default(),
@@ -99,6 +128,21 @@ impl Clients {
         self.is_open = true;
     }
 
+    /// Passes the accepted connections to `workers`, if there are any. From the first call on, this client side adopts
+    /// only connections to the `metrics` address.
+    pub(crate) fn hand_over(&mut self, workers: &mut Workers) {
+        if !workers.is_empty() {
+            self.for_workers.get_or_insert_default().drain(..).for_each(|accepted| workers.adopt(accepted));
+        }
+    }
+
+    /// Waits for readiness events, on a thread that serves only clients.
+    pub(crate) fn poll(&mut self, poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+        crate::source::poll(poll, events, timeout)?;
+        events.iter().for_each(|event| self.ready(Source::from_token(event.token()), event));
+        Ok(())
+    }
+
     /// Records a readiness event of the poll, if it concerns clients.
     pub(crate) fn ready(&mut self, source: Source, event: &Event) {
         match source {
@@ -115,9 +159,9 @@ impl Clients {
         }
     }
 
-    /// When the next loop iteration is due even without an event.
+    /// When the next loop iteration is due even without an event, unless [`Clients::needs_diagnostics`].
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let has_work = !self.readable.is_empty() || self.gateway.is_active() || self.router.needs_diagnostics();
+        let has_work = !self.readable.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // The timers of the gateway run only in turns, which need the status of the node.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);
@@ -127,17 +171,30 @@ impl Clients {
 
     /// How much detail [`Clients::serve`] needs in the status of the node; `None` if `serve` has no work to do.
     pub(crate) fn needs_status(&self, now: Time) -> Option<Detail> {
-        if self.router.needs_diagnostics() {
+        if self.needs_diagnostics() {
             return Some(Detail::Diagnostics);
         }
-        (self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)).then_some(Detail::Basic)
+        self.has_requests_to_serve(now).then_some(Detail::Basic)
+    }
+
+    pub(crate) fn needs_diagnostics(&self) -> bool {
+        self.router.needs_diagnostics()
+    }
+
+    fn has_requests_to_serve(&self, now: Time) -> bool {
+        self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)
+    }
+
+    /// Updates this client side's part of the metrics.
+    pub(crate) fn publish_metrics(&self) {
+        self.router.publish(&self.gateway, self.tls_status().map_or(0, |tls| tls.reload_failures));
     }
 
     /// Advances the HTTP and gRPC requests. Here and below, whatever the node must process is appended to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         if let Some(diagnostics) = status.diagnostics {
-            let reload_failures = self.tls_status().map_or(0, |tls| tls.reload_failures);
-            self.router.render_pages(&mut self.gateway, &diagnostics, reload_failures);
+            self.publish_metrics();
+            self.router.render_pages(&mut self.gateway, &diagnostics);
         }
         let own_status = &status.member.status;
         let follows_other_member = own_status.leader.is_some_and(|leader| leader != own_status.node);
@@ -178,10 +235,22 @@ impl Clients {
         }
     }
 
-    /// The node has stopped: ends all HTTP and gRPC requests.
-    pub(crate) fn stop(&mut self, now: Time) {
+    /// The node has stopped: ends all HTTP and gRPC requests, and sends the last responses for at most
+    /// [`SHUTDOWN_TIMEOUT`].
+    pub(crate) fn stop(&mut self, poll: &mut Poll, clock: &mut Clock) {
+        let (deadline, mut events) = (clock.now() + SHUTDOWN_TIMEOUT, Events::with_capacity(EVENTS_PER_POLL));
         self.router.stop(&mut self.gateway);
-        self.gateway.stop(now);
+        self.gateway.stop(clock.now());
+        loop {
+            let now = clock.now();
+            self.flush(now, &mut VecDeque::new());
+            if !self.has_unsent()
+                || now >= deadline
+                || self.poll(poll, &mut events, Some(until(now, deadline))).is_err()
+            {
+                return;
+            }
+        }
     }
 
     /// Number of connections with output for the next [`Clients::flush`]. Output still in the gateway is not counted.
@@ -190,7 +259,7 @@ impl Clients {
     }
 
     /// Whether any response is still waiting to be written to its socket.
-    pub(crate) fn has_unsent(&self) -> bool {
+    fn has_unsent(&self) -> bool {
         self.table.iter().any(|(_, connection)| connection.pipe.queued() > 0)
     }
 
@@ -257,6 +326,17 @@ impl Clients {
         if let Some(suppressed) = self.handshake_log.record(now) {
             tracing::warn!(client = %address, suppressed, %why, "a TLS handshake has failed");
         }
+    }
+}
+
+/// Adds an input for the node. A `FlowControl` goes before all queued requests, so that the node stops answering them at
+/// once. It goes after earlier `FlowControl` inputs, to keep those in order.
+fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
+    let is_flow_control = |input: &Input| matches!(input, Input::FlowControl { .. });
+    if is_flow_control(&input) {
+        inputs.insert(inputs.iter().take_while(|input| is_flow_control(input)).count(), input);
+    } else {
+        inputs.push_back(input);
     }
 }
 

@@ -85,10 +85,7 @@ impl Native {
     ) {
         if self.is_known_to_node && self.is_backpressure_reported != has_backpressure {
             self.is_backpressure_reported = has_backpressure;
-            // This input goes before all queued requests, so that the node stops answering them at once. It goes after
-            // earlier `FlowControl` inputs, to keep those in order.
-            let position = inputs.iter().take_while(|input| matches!(input, Input::FlowControl { .. })).count();
-            inputs.insert(position, Input::FlowControl { connection, open: !has_backpressure });
+            super::queue_input(inputs, Input::FlowControl { connection, open: !has_backpressure });
         }
     }
 

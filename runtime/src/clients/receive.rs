@@ -2,13 +2,13 @@
 
 use super::{
     Clients,
-    connection::{Connection, Protocol},
+    connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::Admission,
 };
 use crate::source::Source;
 use iosdb_core::{Caller, ConnectionId, Input, Time};
-use iosdb_gateway::Gateway;
+use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
@@ -40,21 +40,31 @@ impl Clients {
         for index in 0..self.listeners.len() {
             let (listener, scope) = &mut self.listeners[index];
             let scope = *scope;
-            for (mut pipe, address) in listener.accept(now) {
-                if let Some((id, why)) = self.table.make_room(now, scope, &self.gateway) {
-                    self.close(now, id, why, inputs);
+            for (pipe, address) in listener.accept(now) {
+                let accepted = Accepted { pipe, address, scope };
+                match &mut self.for_workers {
+                    Some(for_workers) if scope != Scope::Monitoring => for_workers.push(accepted),
+                    _ => self.adopt(now, accepted, poll, inputs),
                 }
-                let id = self.table.next_id();
-                if let Err(error) = pipe.register(poll, Source::Client(id).token()) {
-                    if let Some(suppressed) = self.error_log.record(now) {
-                        tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
-                    }
-                    continue;
-                }
-                tracing::debug!(connection = id.0, %address, "client connected");
-                self.table.insert(now, Connection::new(pipe, address, scope, now));
             }
         }
+    }
+
+    /// Starts to serve a connection.
+    pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
+        let Accepted { mut pipe, address, scope } = accepted;
+        if let Some((id, why)) = self.table.make_room(now, scope, &self.gateway) {
+            self.close(now, id, why, inputs);
+        }
+        let id = self.table.next_id();
+        if let Err(error) = pipe.register(poll, Source::Client(id).token()) {
+            if let Some(suppressed) = self.error_log.record(now) {
+                tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
+            }
+            return;
+        }
+        tracing::debug!(connection = id.0, %address, "client connected");
+        self.table.insert(now, Connection::new(pipe, address, scope, now));
     }
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.

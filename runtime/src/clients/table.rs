@@ -22,7 +22,7 @@ use super::{
     connection::{Connection, Protocol},
     deadlines::Deadlines,
 };
-use crate::metrics::{Counter, Registry};
+use crate::metrics::Counter;
 use iosdb_core::{
     ConnectionId, Span, Time,
     message::{Refusals, Utilization},
@@ -77,6 +77,9 @@ pub struct ClientLimits {
     pub request_bytes: usize,
     /// Maximum number of compares in a transaction of etcd, and of operations in each branch.
     pub transaction_operations: usize,
+    /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
+    /// the clients.
+    pub threads: usize,
 }
 
 impl Default for ClientLimits {
@@ -87,6 +90,7 @@ impl Default for ClientLimits {
             idle: Span::secs(3600),
             request_bytes: 3 << 19,
             transaction_operations: 128,
+            threads: 0,
         }
     }
 }
@@ -108,6 +112,12 @@ impl ClientLimits {
     /// Maximum bytes of a whole request. As in etcd, it has half a MiB for keys and encoding.
     pub fn message_bytes(&self) -> usize {
         self.request_bytes + (512 << 10)
+    }
+
+    /// The limits of one worker thread.
+    pub(crate) fn of_worker(&self) -> Self {
+        let threads = self.threads.max(1);
+        Self { connections: self.connections.div_ceil(threads), memory: self.memory / threads, ..*self }
     }
 
     pub(crate) fn of_gateway(&self) -> Limits {
@@ -148,8 +158,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new(limits: ClientLimits, metrics: &Registry) -> Self {
-        let help = "Idle HTTP and gRPC connections, and silent ones, that were closed to admit new connections";
+    pub(super) fn new(limits: ClientLimits, evictions: Counter) -> Self {
         Self {
             limits,
             connections: Slab::default(),
@@ -162,7 +171,7 @@ impl Table {
             unidentified_memory: 0,
             refusals: Refusals::default(),
             refusal_log: LogLimiter::default(),
-            evictions: metrics.counter("ios_client_connections_evicted_total", help),
+            evictions,
             eviction_log: LogLimiter::default(),
         }
     }

@@ -5,14 +5,11 @@ use super::{
     pages::{self, Route},
     response::Response,
 };
-use crate::{
-    metrics::{Counter, Family, Gauge, Registry},
-    seam::Diagnostics,
-};
+use crate::{metrics::GatewayMetrics, seam::Diagnostics};
 use http::Uri;
 use iosdb_core::{Span, Time, client::ExecutionMode, message::ReadMode, service::Access};
-use iosdb_gateway::{CompactionCause, Gateway, HttpRequest, HttpRequestId, Version};
-use std::{collections::BTreeMap, sync::atomic::Ordering};
+use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
+use std::collections::BTreeMap;
 
 /// Time after which a command without a response is reported as having an unknown outcome.
 const COMMAND_TIMEOUT: Span = Span::secs(5);
@@ -26,35 +23,21 @@ pub(crate) struct Router {
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
     /// Requests that wait for [`Router::render_pages`].
     pending_pages: Vec<(HttpRequestId, Uri)>,
-    metrics: Registry,
-    connections: Gauge,
-    watches: Gauge,
-    responses: Family<[(&'static str, u16); 1], Counter>,
-    compactions: Family<[(&'static str, &'static str); 1], Counter>,
-    reload_failures: Counter,
+    metrics: GatewayMetrics,
+    /// The number of this router's thread: 0, or that of a worker.
+    thread: usize,
 }
 
 impl Router {
     /// `version` is the version of etcd that `/version` reports.
-    pub(crate) fn new(participant_read: bool, version: Version, metrics: &Registry) -> Self {
+    pub(crate) fn new(participant_read: bool, version: Version, metrics: GatewayMetrics, thread: usize) -> Self {
         Self {
             participant_read,
             version,
             pending_commands: BTreeMap::new(),
             pending_pages: Vec::new(),
-            metrics: metrics.clone(),
-            connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
-            watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
-            responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
-            compactions: metrics.declare(
-                "ios_automatic_compactions_total",
-                "Compactions by this member. With the cause `memory`, the history is shorter than `history_time`",
-                Family::default(),
-            ),
-            reload_failures: metrics.counter(
-                "ios_tls_reload_failures_total",
-                "Grows each second while the changed TLS files cannot be loaded. The old ones stay in use",
-            ),
+            metrics,
+            thread,
         }
     }
 
@@ -96,23 +79,16 @@ impl Router {
         !self.pending_pages.is_empty()
     }
 
-    /// Answers the requests for health and metrics. `reload_failures` is the number of failed certificate reloads.
-    pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics, reload_failures: u64) {
-        if self.pending_pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
-            // The gateway and the certificates keep their own counters, which are copied here.
-            self.connections.set(gateway.connections() as u64);
-            self.watches.set(gateway.watches() as u64);
-            for (code, count) in gateway.responses() {
-                self.responses.get_or_create(&[("code", *code)]).inner().store(*count, Ordering::Relaxed);
-            }
-            for (name, cause) in [("age", CompactionCause::Age), ("memory", CompactionCause::Memory)] {
-                let counter = self.compactions.get_or_create(&[("cause", name)]);
-                counter.inner().store(gateway.compactions(cause), Ordering::Relaxed);
-            }
-            self.reload_failures.inner().store(reload_failures, Ordering::Relaxed);
-        }
+    /// Updates this thread's part of the metrics. `reload_failures` is the number of failed certificate reloads.
+    pub(crate) fn publish(&self, gateway: &Gateway, reload_failures: u64) {
+        self.metrics.publish(self.thread, gateway, reload_failures);
+    }
+
+    /// Answers the requests for health and metrics.
+    pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics) {
+        let calls = self.metrics.sum();
         for (id, uri) in self.pending_pages.drain(..) {
-            let page = pages::render(&uri, diagnostics, gateway.call_counts(), &self.metrics);
+            let page = pages::render(&uri, diagnostics, &calls, self.metrics.registry());
             gateway.respond_to(id, page.into_http());
         }
     }

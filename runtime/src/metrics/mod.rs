@@ -17,7 +17,10 @@
 //! exists only if Ios has a true counterpart.
 
 mod calls;
+mod gateways;
 mod status;
+
+pub(crate) use gateways::GatewayMetrics;
 
 pub(crate) use prometheus_client::{
     encoding::prometheus_text::CONTENT_TYPE,

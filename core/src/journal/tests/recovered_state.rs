@@ -66,10 +66,11 @@ fn describe(recovered: &Recovered) -> String {
 
 /// Replays these records, all of one incarnation, and compares the recovered state with `expected`.
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
-    let mut fold = Fold::default();
+    let replay = &mut |_: &[u8]| true;
+    let mut fold = Fold::new(Index::ZERO, replay);
     fold.begin_incarnation((1, 0));
     items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.replay((1, ordinal), item));
-    expected.assert_eq(&describe(&fold.finish(identity(), Index::ZERO)));
+    expected.assert_eq(&describe(&fold.finish(identity(), None).0));
 }
 
 #[test]

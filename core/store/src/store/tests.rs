@@ -460,7 +460,7 @@ fn a_lease_holds_any_amount_of_keys_and_their_deletions_come_in_fragments() {
     while cursor.revision == revision {
         let mut events = Vec::new();
         cursor = harness.store.events(&watch, cursor, 1, &mut events);
-        fragments.push(List::<crate::Event<'_>>::new(&events).items().count());
+        fragments.push(List::<Event<'_>>::new(&events).items().count());
     }
     assert_eq!(fragments, [21, 21, 21, 21, 21, 21, 21, 21, 21, 11]);
 }
@@ -541,6 +541,7 @@ fn malformed_requests_are_rejected() {
     let then = encode_list(&[put(b"a", b""), GET]);
     let operations = [
         Operation::Range(Range {
+            continuation: Some(9),
             at: Revision(1),
             limit: 2,
             order: Order { by: SortBy::Value, descending: true },

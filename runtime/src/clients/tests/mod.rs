@@ -94,10 +94,15 @@ impl Fixture {
 
     fn with(limits: ClientLimits) -> Self {
         let metrics = Registry::default();
-        let router = Router::new(false, Version::default(), &metrics);
+        let router = Router::new(false, Version::default(), crate::metrics::GatewayMetrics::new(&metrics), 0);
         let mut fixture = Self {
             poll: Poll::new().unwrap(),
-            clients: Clients::new(limits, Gateway::new("http", Limits::default(), 1), router, &metrics),
+            clients: Clients::new(
+                limits,
+                Gateway::new("http", Limits::default(), 1),
+                router,
+                ClientMetrics::new(&metrics),
+            ),
             metrics,
             address: ([0; 4], 0).into(),
             now: Time(1),

@@ -105,7 +105,7 @@ fn a_continuation_sees_a_part_of_a_transaction_and_cannot_be_part_of_a_write() {
     let mut reply = Vec::new();
     let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
     harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
-    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(crate::ExecutionError::Malformed)));
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Malformed)));
 }
 
 #[test]

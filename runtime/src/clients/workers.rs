@@ -1,0 +1,366 @@
+//! Worker threads: each runs a client side of its own, so that the event loop only executes requests.
+//!
+//! ```text
+//!                          accepted sockets, responses
+//! event loop: listeners, node  ------------------------>  mailbox  -->  worker: sockets, TLS, HTTP/2, protobuf
+//!                              <------------------------           <--
+//!                                     inputs of the node
+//! ```
+//! The event loop accepts each connection, and hands it to the worker that has the fewest. Each worker has an equal
+//! share of the limits. The event loop keeps the connections to the `metrics` address, and those that it accepted while
+//! the node was opening.
+//!
+//! *Backpressure.* A worker reads nothing while its mailbox is full of inputs. The event loop waits while a worker has
+//! not sent a large amount of responses, so that it learns of slow clients as early as it would without workers. Neither
+//! wait can block the other: a worker always takes its responses.
+
+use super::{Clients, connection::Accepted};
+use crate::{
+    seam::{ClientUsage, Diagnostics, MemberStatus, NodeStatus},
+    source::Source,
+};
+use iosdb_core::{
+    ConnectionId, Input, Span, Time,
+    message::{Body, ClientResponse},
+};
+use iosdb_net::clock::{Clock, unix_ns, until};
+use mio::{Events, Poll, Waker};
+use std::{
+    collections::VecDeque,
+    io, mem,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+/// Maximum number of workers.
+pub const THREADS_MAX: usize = 32;
+/// At the node, these bits of a connection's id hold the number of its worker, from 1. A worker's own ids have zeros.
+const WORKER_SHIFT: u32 = 56;
+const WORKER_MASK: u64 = 0x7f << WORKER_SHIFT;
+/// A mailbox is full at this many bytes in one direction.
+const MAILBOX_BYTES_MAX: usize = 1 << 20;
+/// Bytes counted for each input, besides its payload.
+const INPUT_BYTES: usize = 128;
+/// How often a thread that waits for another one checks that it is alive, or serves its timers.
+const WAIT_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a worker publishes its metrics while it is active.
+const METRICS_INTERVAL: Span = Span::millis(100);
+
+enum Order {
+    Adopt(Box<Accepted>),
+    Reply(ConnectionId, ClientResponse),
+    Close(ConnectionId),
+    Diagnostics(Box<Diagnostics>),
+    Stop,
+}
+
+struct Mailbox {
+    orders: Vec<Order>,
+    /// Bytes of the responses that the worker has not passed to its sockets yet.
+    response_bytes: usize,
+    inputs: VecDeque<Input>,
+    input_bytes: usize,
+    needs_diagnostics: bool,
+    usage: ClientUsage,
+}
+
+struct Link {
+    mailbox: Mutex<Mailbox>,
+    changed: Condvar,
+    waker: Waker,
+}
+
+/// A panic of a thread stops the member, so poisoned data is never used for long.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn wake(waker: &Waker) {
+    if let Err(error) = waker.wake() {
+        tracing::error!(%error, "a thread cannot be woken");
+    }
+}
+
+impl Link {
+    fn wait<'l>(&self, mailbox: MutexGuard<'l, Mailbox>) -> MutexGuard<'l, Mailbox> {
+        self.changed.wait_timeout(mailbox, WAIT_INTERVAL).unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+/// The event loop's end of one worker.
+struct Handle {
+    link: Arc<Link>,
+    thread: Option<JoinHandle<()>>,
+    /// The orders of this loop iteration, and the bytes of their responses.
+    orders: Vec<Order>,
+    response_bytes: usize,
+    /// The worker's connections, including those that are on their way to it.
+    connections: u64,
+}
+
+impl Handle {
+    /// Stops the member if the worker has panicked.
+    fn check(thread: &mut Option<JoinHandle<()>>) {
+        if let Some(Err(panic)) = thread.take_if(|thread| thread.is_finished()).map(JoinHandle::join) {
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
+
+/// All workers of a member. There may be none.
+pub(crate) struct Workers {
+    handles: Vec<Handle>,
+    /// The newest status. It is published before the responses that it covers.
+    status: Arc<Mutex<MemberStatus>>,
+}
+
+impl Workers {
+    /// Starts `count` workers. A client side cannot move to another thread, so each worker builds its own with
+    /// `new_clients`, which gets the worker's number. `waker` wakes the event loop.
+    pub(crate) fn start(
+        count: usize,
+        status: MemberStatus,
+        waker: &Arc<Waker>,
+        new_clients: impl Fn(usize) -> Clients + Clone + Send + 'static,
+    ) -> io::Result<Self> {
+        let mut workers = Self { handles: Vec::new(), status: Arc::new(Mutex::new(status)) };
+        for number in 1..=count {
+            let poll = Poll::new()?;
+            let (orders, inputs, usage) = (Vec::new(), VecDeque::new(), ClientUsage::default());
+            let mailbox =
+                Mailbox { orders, response_bytes: 0, inputs, input_bytes: 0, needs_diagnostics: false, usage };
+            let (mailbox, own_waker) = (Mutex::new(mailbox), Waker::new(poll.registry(), Source::Waker.token())?);
+            let link = Arc::new(Link { mailbox, changed: Condvar::new(), waker: own_waker });
+            let ends = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
+            let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
+                let (link, status, event_loop, new_clients) = ends;
+                let (clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
+                let tag = (number as u64) << WORKER_SHIFT;
+                Worker { tag, clients, poll, clock, link, status, event_loop, inputs, has_asked: false }.run();
+            })?;
+            workers.handles.push(Handle {
+                link,
+                thread: Some(thread),
+                orders: Vec::new(),
+                response_bytes: 0,
+                connections: 0,
+            });
+        }
+        Ok(workers)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.handles.is_empty()
+    }
+
+    /// Whether a connection of the node belongs to a worker.
+    pub(crate) fn owns(connection: ConnectionId) -> bool {
+        connection.0 & WORKER_MASK != 0
+    }
+
+    pub(crate) fn adopt(&mut self, accepted: Accepted) {
+        let handle = self.handles.iter_mut().min_by_key(|handle| handle.connections).expect("there are workers");
+        handle.connections += 1;
+        handle.orders.push(Order::Adopt(Box::new(accepted)));
+    }
+
+    pub(crate) fn reply(&mut self, to: ConnectionId, response: ClientResponse) {
+        let (handle, id) = self.owner_of(to);
+        handle.response_bytes += response.payload_len();
+        handle.orders.push(Order::Reply(id, response));
+    }
+
+    pub(crate) fn close(&mut self, connection: ConnectionId) {
+        let (handle, id) = self.owner_of(connection);
+        handle.orders.push(Order::Close(id));
+    }
+
+    /// The worker of a connection, and the connection's id there.
+    fn owner_of(&mut self, ConnectionId(id): ConnectionId) -> (&mut Handle, ConnectionId) {
+        (&mut self.handles[((id & WORKER_MASK) >> WORKER_SHIFT) as usize - 1], ConnectionId(id & !WORKER_MASK))
+    }
+
+    /// Takes the workers' inputs for the node. Returns whether a worker waits for [`Workers::send_diagnostics`].
+    pub(crate) fn receive(&mut self, inputs: &mut VecDeque<Input>) -> bool {
+        let mut needs_diagnostics = false;
+        for handle in &mut self.handles {
+            Handle::check(&mut handle.thread);
+            let mailbox = &mut *lock(&handle.link.mailbox);
+            for input in mailbox.inputs.drain(..) {
+                super::queue_input(inputs, input);
+            }
+            if mem::take(&mut mailbox.input_bytes) >= MAILBOX_BYTES_MAX {
+                handle.link.changed.notify_all();
+            }
+            needs_diagnostics |= mailbox.needs_diagnostics;
+            handle.connections = mailbox.usage.connections.used;
+        }
+        needs_diagnostics
+    }
+
+    pub(crate) fn send_diagnostics(&mut self, diagnostics: &Diagnostics) {
+        for handle in &mut self.handles {
+            if mem::take(&mut lock(&handle.link.mailbox).needs_diagnostics) {
+                handle.orders.push(Order::Diagnostics(Box::new(diagnostics.clone())));
+            }
+        }
+    }
+
+    /// Publishes the status, and passes the orders of this loop iteration to the workers.
+    pub(crate) fn flush(&mut self, status: MemberStatus) {
+        *lock(&self.status) = status;
+        self.post_orders();
+        for Handle { link, thread, .. } in &mut self.handles {
+            let mut mailbox = lock(&link.mailbox);
+            while mailbox.response_bytes >= MAILBOX_BYTES_MAX && thread.is_some() {
+                mailbox = link.wait(mailbox);
+                Handle::check(thread);
+            }
+        }
+    }
+
+    fn post_orders(&mut self) {
+        for handle in self.handles.iter_mut().filter(|handle| !handle.orders.is_empty()) {
+            let mut mailbox = lock(&handle.link.mailbox);
+            let (is_awake, is_waiting) = (!mailbox.orders.is_empty(), mailbox.input_bytes >= MAILBOX_BYTES_MAX);
+            mailbox.orders.append(&mut handle.orders);
+            mailbox.response_bytes += mem::take(&mut handle.response_bytes);
+            mailbox.usage.connections.used = mailbox.usage.connections.used.max(handle.connections);
+            drop(mailbox);
+            if is_waiting {
+                handle.link.changed.notify_all();
+            }
+            if !is_awake {
+                wake(&handle.link.waker);
+            }
+        }
+    }
+
+    /// Adds the usage of the workers to that of the event loop's own client side, which has the limits of the member.
+    pub(crate) fn add_usage(&self, usage: &mut ClientUsage) {
+        for handle in &self.handles {
+            let ClientUsage { connections, memory, refusals, .. } = lock(&handle.link.mailbox).usage;
+            usage.connections.used += connections.used;
+            usage.memory.used += memory.used;
+            usage.refusals.requests += refusals.requests;
+            usage.refusals.connections += refusals.connections;
+            usage.refusals.out_of_memory += refusals.out_of_memory;
+        }
+    }
+}
+
+impl Drop for Workers {
+    /// Lets the workers send their last responses, and waits for them.
+    fn drop(&mut self) {
+        self.handles.iter_mut().for_each(|handle| handle.orders.push(Order::Stop));
+        self.post_orders();
+        self.handles.iter_mut().filter_map(|handle| handle.thread.take()).for_each(|thread| _ = thread.join());
+    }
+}
+
+struct Worker {
+    /// The bits that mark this worker's connections at the node.
+    tag: u64,
+    clients: Clients,
+    poll: Poll,
+    clock: Clock,
+    link: Arc<Link>,
+    status: Arc<Mutex<MemberStatus>>,
+    event_loop: Arc<Waker>,
+    inputs: VecDeque<Input>,
+    /// Diagnostics were requested, and have not arrived yet.
+    has_asked: bool,
+}
+
+impl Worker {
+    fn run(mut self) {
+        let (mut events, mut metrics_due) = (Events::with_capacity(super::EVENTS_PER_POLL), None::<Time>);
+        self.clients.open();
+        loop {
+            let (orders, response_bytes, may_read) = self.take_orders();
+            let now = self.clock.now();
+            let is_stopping = orders.last().is_some_and(|order| matches!(order, Order::Stop));
+            let diagnostics = self.obey(now, orders);
+            if may_read {
+                self.clients.receive(now, self.poll.registry(), &mut self.inputs);
+            }
+            if diagnostics.is_some() || self.clients.has_requests_to_serve(now) {
+                let member = MemberStatus { unix_ns: unix_ns(), ..lock(&self.status).clone() };
+                self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.inputs);
+            }
+            if is_stopping {
+                return self.clients.stop(&mut self.poll, &mut self.clock);
+            }
+            self.clients.flush(now, &mut self.inputs);
+            self.post_inputs(response_bytes);
+            if metrics_due.take_if(|due| *due <= now).is_some() {
+                self.clients.publish_metrics();
+            } else {
+                metrics_due.get_or_insert(now + METRICS_INTERVAL);
+            }
+            let timeout = Time::earlier(self.clients.deadline(), metrics_due).map(|at| until(self.clock.now(), at));
+            self.clients
+                .poll(&mut self.poll, &mut events, timeout)
+                .expect("polling fails only with an invalid argument");
+        }
+    }
+
+    /// Returns the orders, the bytes of their responses, and whether the mailbox has room for inputs.
+    fn take_orders(&self) -> (Vec<Order>, usize, bool) {
+        let mut mailbox = lock(&self.link.mailbox);
+        if mailbox.input_bytes >= MAILBOX_BYTES_MAX && mailbox.orders.is_empty() {
+            mailbox = self.link.wait(mailbox);
+        }
+        (mem::take(&mut mailbox.orders), mailbox.response_bytes, mailbox.input_bytes < MAILBOX_BYTES_MAX)
+    }
+
+    fn obey(&mut self, now: Time, orders: Vec<Order>) -> Option<Box<Diagnostics>> {
+        let mut diagnostics = None;
+        for order in orders {
+            match order {
+                Order::Adopt(accepted) => self.clients.adopt(now, *accepted, self.poll.registry(), &mut self.inputs),
+                Order::Reply(id, response) => self.clients.reply(now, id, response, &mut self.inputs),
+                Order::Close(id) => self.clients.close_for_node(now, id),
+                Order::Diagnostics(received) => (diagnostics, self.has_asked) = (Some(received), false),
+                Order::Stop => {}
+            }
+        }
+        diagnostics
+    }
+
+    /// Passes the inputs of this iteration to the event loop. `response_bytes` bytes of responses have been handled.
+    fn post_inputs(&mut self, response_bytes: usize) {
+        let asks = self.clients.needs_diagnostics() && !mem::replace(&mut self.has_asked, true);
+        let mut mailbox = lock(&self.link.mailbox);
+        let needs_wake = asks || mailbox.inputs.is_empty() && !self.inputs.is_empty();
+        for mut input in self.inputs.drain(..) {
+            let (connection, payload_bytes) = match &mut input {
+                Input::Client { connection, request } => match &request.body {
+                    Body::Write { payload, .. } | Body::Read { payload, .. } | Body::Watch { payload, .. } => {
+                        (connection, payload.len())
+                    }
+                    _ => (connection, 0),
+                },
+                Input::ClientClosed { connection } | Input::FlowControl { connection, .. } => (connection, 0),
+                other => unreachable!("a client side does not produce {other:?}"),
+            };
+            connection.0 |= self.tag;
+            mailbox.input_bytes += INPUT_BYTES + payload_bytes;
+            mailbox.inputs.push_back(input);
+        }
+        let adoptions = mailbox.orders.iter().filter(|order| matches!(order, Order::Adopt(_))).count();
+        mailbox.usage = self.clients.usage();
+        mailbox.usage.connections.used += adoptions as u64;
+        mailbox.needs_diagnostics |= asks;
+        let was_full = mailbox.response_bytes >= MAILBOX_BYTES_MAX;
+        mailbox.response_bytes -= response_bytes;
+        drop(mailbox);
+        if was_full {
+            self.link.changed.notify_all();
+        }
+        if needs_wake {
+            wake(&self.event_loop);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The metrics of a member's gateways. Each thread that serves clients has a gateway, which keeps its own counters. The
+//! threads publish copies here, and a scrape adds them up.
+
+use super::{Counter, Family, Gauge, Registry};
+use iosdb_gateway::{CallCounts, CompactionCause, Gateway};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+};
+
+const CAUSES: [(&str, CompactionCause); 2] = [("age", CompactionCause::Age), ("memory", CompactionCause::Memory)];
+
+struct Counts {
+    connections: u64,
+    watches: u64,
+    responses: BTreeMap<u16, u64>,
+    compactions: [u64; CAUSES.len()],
+    reload_failures: u64,
+    calls: CallCounts,
+}
+
+#[derive(Clone)]
+pub(crate) struct GatewayMetrics {
+    registry: Registry,
+    counts_by_thread: Arc<Mutex<BTreeMap<usize, Counts>>>,
+    connections: Gauge,
+    watches: Gauge,
+    responses: Family<[(&'static str, u16); 1], Counter>,
+    compactions: Family<[(&'static str, &'static str); 1], Counter>,
+    reload_failures: Counter,
+}
+
+impl GatewayMetrics {
+    pub(crate) fn new(metrics: &Registry) -> Self {
+        Self {
+            registry: metrics.clone(),
+            counts_by_thread: Arc::default(),
+            connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
+            watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
+            responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
+            compactions: metrics.declare(
+                "ios_automatic_compactions_total",
+                "Compactions by this member. With the cause `memory`, the history is shorter than `history_time`",
+                Family::default(),
+            ),
+            reload_failures: metrics.counter(
+                "ios_tls_reload_failures_total",
+                "Grows each second while the changed TLS files cannot be loaded. The old ones stay in use",
+            ),
+        }
+    }
+
+    /// All metrics of the member.
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+
+    pub(crate) fn publish(&self, thread: usize, gateway: &Gateway, reload_failures: u64) {
+        let counts = Counts {
+            connections: gateway.connections() as u64,
+            watches: gateway.watches() as u64,
+            responses: gateway.responses().clone(),
+            compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
+            reload_failures,
+            calls: gateway.call_counts().clone(),
+        };
+        self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner).insert(thread, counts);
+    }
+
+    /// Sets the metrics in the registry to their sums over all threads. Returns the sum of the calls.
+    pub(crate) fn sum(&self) -> CallCounts {
+        let threads = self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let sum = |count: &dyn Fn(&Counts) -> u64| threads.values().map(count).sum::<u64>();
+        let store = |counter: &Counter, count| counter.inner().store(count, Ordering::Relaxed);
+        self.connections.set(sum(&|counts| counts.connections));
+        self.watches.set(sum(&|counts| counts.watches));
+        store(&self.reload_failures, sum(&|counts| counts.reload_failures));
+        for code in threads.values().flat_map(|counts| counts.responses.keys()) {
+            let count = sum(&|counts| counts.responses.get(code).copied().unwrap_or(0));
+            store(&self.responses.get_or_create(&[("code", *code)]), count);
+        }
+        for (position, (name, _)) in CAUSES.into_iter().enumerate() {
+            store(&self.compactions.get_or_create(&[("cause", name)]), sum(&|counts| counts.compactions[position]));
+        }
+        let mut calls = CallCounts::default();
+        threads.values().for_each(|counts| calls.add(&counts.calls));
+        calls
+    }
+}
