@@ -13,8 +13,12 @@ pub type Cluster = RamCluster<Store, SentMessages, Directory>;
 
 /// The configuration of a member. Segments are small, so that a few dozen records fill one, and snapshots are frequent.
 pub fn config(node: u8, member_count: u8, seal: Seal) -> NodeConfig {
-    let draft =
-        ConfigurationDraft { members: (0..member_count).map(NodeId).collect(), window: 4, ..Default::default() };
+    let draft = ConfigurationDraft {
+        members: (0..member_count).map(NodeId).collect(),
+        window: 4,
+        history_bytes: 256 << 20,
+        ..Default::default()
+    };
     let configuration = Configuration::new(draft).expect("a legal configuration");
     let journal = JournalOptions { segment_bytes: 24 << 10, segment_records: 16, seal, ..JournalOptions::default() };
     let options =

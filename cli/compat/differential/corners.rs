@@ -19,7 +19,6 @@ use iosdb_gateway::{
 use prost::Message;
 use std::mem;
 
-const KEY_MAX: usize = 4 << 10;
 const VALUE_MAX: usize = 3 << 19;
 const MESSAGE_MAX: usize = 2 << 20;
 
@@ -143,8 +142,7 @@ impl Comparison {
     pub fn check_limits(&mut self) {
         let in_untaken_branch =
             |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
-        [KEY_MAX - 1, KEY_MAX].into_iter().for_each(|length| self.put(&put(&"k".repeat(length), 1)));
-        self.check_over_limit("size of a key", &in_untaken_branch(put(&"k".repeat(KEY_MAX + 1), 1)));
+        self.put(&put(&"k".repeat(100_000), 1));
         self.put(&put("long", VALUE_MAX - 100));
         self.check_over_limit("size of a request", &in_untaken_branch(put("long", VALUE_MAX)));
         let overhead = put("long", VALUE_MAX).encoded_len() - VALUE_MAX;
@@ -161,9 +159,9 @@ impl Comparison {
         let deep = |depth| txn((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
         [15, 16].into_iter().for_each(|depth| self.transaction(&deep(depth)));
         self.check_over_limit("size of a transaction", &deep(17));
-        let wide = |extra_gets| txn([vec![nested(vec![get(0); 100]); 10], vec![get(0); extra_gets]].concat());
-        [12, 13].into_iter().for_each(|extra_gets| self.transaction(&wide(extra_gets)));
-        self.check_over_limit("size of a transaction", &wide(14));
+        let wide = |width| txn(vec![nested(vec![nested(vec![get(0); width]); width]); width]);
+        self.transaction(&wide(16));
+        self.check_over_limit("size of a transaction", &wide(32));
     }
 
     /// Tests a revision whose previous key-value pairs (`prev_kv`) add up to several times the store's size limit for

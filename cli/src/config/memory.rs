@@ -4,14 +4,21 @@ use super::ClusterFile;
 use iosdb_core::{Limits, Options};
 use iosdb_server::{ClientLimits, Retention, memory_limit};
 
-/// The smallest budget. The program itself needs a quarter of it.
-pub const MEMORY_MIN: u64 = 64 << 20;
+/// The memory of the program itself, its buffers, and the allocator's partly filled pages.
+const PROGRAM_BYTES: u64 = 64 << 20;
+/// The smallest budget.
+pub const MEMORY_MIN: u64 = 2 * PROGRAM_BYTES;
 
 impl ClusterFile {
     /// The budget in bytes. The default leaves half of the limit to the page cache, and to the second copy of the state
     /// that a member holds while it receives a snapshot.
     pub fn memory_budget(&self) -> u64 {
         self.memory.unwrap_or_else(|| (memory_limit() / 2).max(MEMORY_MIN))
+    }
+
+    /// The bytes that state and history may count together. The allocator rounds each value up, by up to a third.
+    fn store_bytes(&self) -> u64 {
+        (self.memory_budget() - PROGRAM_BYTES) / 3 * 2
     }
 
     /// The budget divided by `divisor`, but at most `default`.
@@ -33,7 +40,10 @@ impl ClusterFile {
     }
 
     pub fn client_limits(&self) -> ClientLimits {
-        ClientLimits { memory: self.clients_memory.unwrap_or(self.share(4, self.limits.memory)), ..self.limits }
+        // An idle HTTP connection takes about 40 KiB, which `clients_memory` does not count.
+        let connections = self.clients_max.unwrap_or(self.share(128 << 10, self.limits.connections));
+        let memory = self.clients_memory.unwrap_or(self.share(4, self.limits.memory));
+        ClientLimits { connections, memory, ..self.limits }
     }
 
     pub fn store_limits(&self) -> iosdb_store::Limits {
@@ -42,13 +52,16 @@ impl ClusterFile {
             key_bytes_max: self.limits.request_bytes,
             value_bytes_max: self.limits.request_bytes,
             request_bytes_max: self.limits.message_bytes(),
-            quota_bytes: self.max_state_bytes.unwrap_or(self.memory_budget() / 2),
+            quota_bytes: self.max_state_bytes.unwrap_or(self.store_bytes() / 4 * 3),
             compacted_bytes_max: self.share(32, default.compacted_bytes_max as usize) as u64,
         }
     }
 
     pub fn retention(&self) -> Retention {
-        let store_bytes = self.memory_budget() / 3 * 2;
-        Retention { time: self.history_time, small_bytes: self.share(16, 256 << 20) as u64, store_bytes }
+        Retention {
+            time: self.history_time,
+            small_bytes: self.share(16, 256 << 20) as u64,
+            store_bytes: self.store_bytes(),
+        }
     }
 }

@@ -46,11 +46,12 @@ pub struct ClusterFile {
     pub limits: ClientLimits,
     /// The memory budget in bytes. `None` means half of the memory limit.
     pub memory: Option<u64>,
-    /// Replaces `limits.memory`. `None` means a share of the budget.
+    /// This and the next field replace those of `limits`. `None` means a share of the budget.
+    pub clients_max: Option<usize>,
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.
     pub history_time: Span,
-    /// The storage quota in bytes. `None` means half of the budget.
+    /// The storage quota in bytes. `None` means a share of the budget.
     pub max_state_bytes: Option<u64>,
     /// The TLS files of the `etcd` address.
     pub tls: Option<TlsFiles>,
@@ -78,6 +79,7 @@ impl Default for ClusterFile {
             persistence: Persistence::default(),
             limits: ClientLimits::default(),
             memory: None,
+            clients_max: None,
             clients_memory: None,
             history_time: iosdb_server::Retention::default().time,
             max_state_bytes: None,

@@ -123,7 +123,7 @@ settings! {
     etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
     /// The memory budget of this member. The quota and the memory for history, log, clients and watches derive from it.
     /// The default is half of the memory of the container or the machine.
-    memory: size().within(MEMORY_MIN.., "a size of at least \"64MiB\"").optional() => file.memory;
+    memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
     history_time: duration() => file.history_time;
@@ -131,8 +131,9 @@ settings! {
     /// of `clients_max` and `clients_memory`. With zero, the node's own thread does that work, which takes the least
     /// processor time in total.
     threads: number().within(0..=THREADS_MAX, "a whole number from 0 to 32") => file.limits.threads;
-    /// The limit of client connections, for all protocols and addresses together.
-    clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.connections;
+    /// The limit of client connections, for all protocols and addresses together. The default is one for each 128 KiB
+    /// of `memory`, and at most 16384.
+    clients_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000").optional() => file.clients_max;
     /// The memory budget of all client connections together, for incomplete requests and unsent responses. The
     /// default is a quarter of `memory`, and at most 1 GiB.
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
@@ -145,7 +146,7 @@ settings! {
     /// The most compares in a transaction of etcd, and the most operations in each branch, like etcd's `--max-txn-ops`.
     max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000") => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
-    /// them. Deletions, leases and reads go on. The default is half of `memory`.
+    /// them. Deletions, leases and reads go on. The default is almost half of `memory`.
     max_state_bytes: size().optional() => file.max_state_bytes;
     /// The TLS certificate of this member for etcd clients, followed by those of intermediate authorities, as PEM.
     /// With it, the `etcd` address speaks only TLS.

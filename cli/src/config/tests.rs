@@ -160,7 +160,7 @@ fn every_key_sets_its_option() {
     assert_eq!(file.tls, Some(tls));
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
     assert_eq!(
-        (file.limits.connections, file.client_limits().memory, file.limits.idle),
+        (file.client_limits().connections, file.client_limits().memory, file.limits.idle),
         (21, 22_000_000, Span::secs(23))
     );
 }

@@ -372,7 +372,8 @@ fn screen(bytes: &[u8]) -> String {
 
 #[test]
 fn single_commands_report_their_outcome() {
-    let cluster = one_member_cluster();
+    let cluster = Cluster::start(1, "[node]\nmax_request_bytes = \"4KiB\"\n");
+    cluster.leader();
     let run = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();
         (String::from_utf8(output.stdout).unwrap(), output.status.code().unwrap())

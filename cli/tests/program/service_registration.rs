@@ -73,7 +73,8 @@ fn a_registration_leaves_the_keys_of_others_alone() {
 
 #[test]
 fn a_key_with_a_time_to_live_expires() {
-    let (cluster, _) = one_member();
+    let cluster = Cluster::start(1, "[node]\nmax_request_bytes = \"4KiB\"\n");
+    cluster.leader();
     assert_eq!(cluster.ios(&["put", "web", "a", "--ttl", "1h"]), "OK\n");
     assert!(web_entry(&cluster)["lease"].is_string());
     cluster.ios(&["put", "web", "b", "--ttl", "200ms"]);

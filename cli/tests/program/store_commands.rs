@@ -253,7 +253,7 @@ fn an_idle_member_returns_the_memory_of_a_compacted_history_to_the_system() {
     let mut cluster = Cluster::prepare(1, "[node]\nsnapshot_growth = 0");
     cluster.start_member_with_setup(0, "export MIMALLOC_PURGE_DELAY=2000");
     cluster.leader();
-    let load = "bench run --clients 4 --keys 1 --value-size 32768 --requests 2000 --warm-up 0s";
+    let load = "bench run --clients 4 --keys 1 --value-size 32768 --requests 4000 --warm-up 0s";
     cluster.ios(&load.split(' ').collect::<Vec<_>>());
     let resident_kib = || {
         let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(0).as_raw_nonzero())).unwrap();
@@ -261,6 +261,6 @@ fn an_idle_member_returns_the_memory_of_a_compacted_history_to_the_system() {
         line.trim_end_matches("kB").trim().parse::<u64>().unwrap()
     };
     let before = resident_kib();
-    cluster.ios(&["compact", "2000"]);
-    eventually("half of the history's 64 MiB is returned", || resident_kib() + (32 << 10) < before);
+    cluster.ios(&["compact", "4000"]);
+    eventually("half of the history's 128 MiB is returned", || resident_kib() + (64 << 10) < before);
 }

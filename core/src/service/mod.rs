@@ -277,8 +277,9 @@ count_methods! {
         }
 
         /// Appends the events of a watch, starting at `from`, whose revision is at least
-        /// [`Service::oldest_in_memory`]. It adds whole revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position
-        /// to resume at: above [`Service::revision`] if no event is left.
+        /// [`Service::oldest_in_memory`]. It adds whole revisions, and stops once it has added `room` bytes or has
+        /// worked for too long. Returns the position to resume at: above [`Service::revision`] if no event is
+        /// left.
         ///
         /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
         /// other events.

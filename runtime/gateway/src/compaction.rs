@@ -101,8 +101,8 @@ impl Compactor {
         self.samples.front().filter(is_expired).map(|(_, revision)| *revision)
     }
 
-    /// If the history is too large, the revision at which it would be an eighth below its limit if all revisions had the
-    /// same size. If they have not, the next check corrects that.
+    /// If the history is too large, the revision at which it would be an eighth below its limit if all revisions had
+    /// the same size. If they have not, the next check corrects that.
     fn over_budget(&self, member: &MemberStatus) -> Option<Revision> {
         let (store_bytes, used) = (self.retention.store_bytes, member.usage.history.used);
         let limit = store_bytes.saturating_sub(member.usage.state.used).max(store_bytes / 16);

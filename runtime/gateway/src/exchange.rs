@@ -21,7 +21,8 @@ use std::collections::VecDeque;
 /// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
 /// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
-/// Largest message that is translated to JSON at once. Translating takes much longer than sending, and blocks all other clients.
+/// Largest message that is translated to JSON at once. Translating takes much longer than sending, and blocks all
+/// other clients.
 const REPLY_MAX: usize = 16 << 20;
 
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.

@@ -98,7 +98,8 @@ const NODE: NodeId = NodeId(1);
 const NONCE: DiskNonce = DiskNonce(0x1234_5678_9abc_def0_0fed_cba9_8765_4321);
 
 fn configuration() -> Configuration {
-    let draft = ConfigurationDraft { members: vec![NodeId(0), NodeId(1), NodeId(2)], ..Default::default() };
+    let members = vec![NodeId(0), NodeId(1), NodeId(2)];
+    let draft = ConfigurationDraft { members, history_bytes: 256 << 20, ..Default::default() };
     Configuration::new(draft).unwrap()
 }
 

@@ -67,7 +67,7 @@ type WatchId = (ConnectionId, u64);
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
     index: KeyIndex<WatchId>,
-    /// The watches that have something to send, except for those in `backlog` and `slow`.
+    /// The watches that wait to be served, except for those in `backlog` and `slow`.
     queue: VecDeque<WatchId>,
     /// The queued watches that are catching up.
     backlog: VecDeque<WatchId>,
@@ -301,11 +301,7 @@ impl Watches {
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         if !watch.is_queued && watch.wants_turn() {
             watch.is_queued = true;
-            match self.slow.get_mut(&id.0) {
-                Some(tags) => tags.push(id.1),
-                None if watch.is_catching_up => self.backlog.push_back(id),
-                None => self.queue.push_back(id),
-            }
+            if watch.is_catching_up { &mut self.backlog } else { &mut self.queue }.push_back(id);
         }
     }
 

@@ -179,7 +179,7 @@ impl World {
         self.now = self.now + Span::millis(300);
         self.watches.maintain(&self.service, self.now, true, Span::secs(1), &mut out);
         self.watches.serve(&self.service, &Limits::DEFAULT, &mut out);
-        for output in out {
+        for output in out.into_iter().filter(|output| !matches!(output, Output::Note(_))) {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
             match response {
                 ClientResponse::Events { tag, from, next, payload } => {

@@ -134,9 +134,9 @@ pub struct Range<'a> {
     pub modified: (Revision, Revision),
     /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
-    /// Set if the range continues a read that has begun at the revision `at`. It then succeeds although `at` is
-    /// compacted, while the member still has that history in memory. It also sees this many changes of the revision
-    /// after `at`, which is the state in the middle of a transaction. Only a read-only request may set it.
+    /// Set if the range continues a read that has begun at the revision `at`. In a read-only request it then
+    /// succeeds although `at` is compacted, while the member still has that history in memory. It also sees this many
+    /// changes of the revision after `at`, which is the state in the middle of a transaction.
     pub continuation: Option<u64>,
 }
 

@@ -18,7 +18,8 @@ impl Store {
     /// bounds the work of the estimate itself.
     pub(super) fn operations_time(&self, operations: List<'_, Operation<'_>>, keys_left: &mut usize) -> Span {
         let mut time = Span::ZERO;
-        for operation in operations.items() {
+        // The bytes come from a peer, so they may be malformed.
+        for operation in operations.into_iter().map_while(|operation| operation) {
             time.0 += match operation {
                 Operation::Delete { keys, limit, .. } => DELETION_TIME.times(self.count(keys, limit, keys_left)),
                 Operation::Revoke { lease } => DELETION_TIME.times(self.leases.keys(lease).len() as u64),
@@ -31,7 +32,8 @@ impl Store {
                     ))
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let compared = compares.items().map(|compare| self.count(compare.keys, u32::MAX, keys_left)).sum();
+                    let compared = compares.into_iter().map_while(|compare| compare);
+                    let compared = compared.map(|compare| self.count(compare.keys, u32::MAX, keys_left)).sum();
                     let branches = [then, otherwise].map(|branch| self.operations_time(branch, keys_left).0);
                     Span(VISIT_TIME.times(compared).0 + branches[0] + branches[1])
                 }

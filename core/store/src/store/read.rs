@@ -105,14 +105,14 @@ impl Store {
     /// The state that a range reads.
     fn view_of(&self, range: &Range<'_>, pagination: Pagination) -> Result<ReadView, ExecutionError> {
         let (history, compacted) = (&self.history, self.history.compacted());
+        // The compacted changes in memory differ between members, so a write must not depend on them.
+        let oldest = if pagination == Pagination::Allowed { history.oldest_in_memory() } else { compacted };
         match (range.at, range.continuation) {
-            // The compacted changes in memory differ between members, so a write must not depend on them.
-            (_, Some(_)) if pagination == Pagination::Forbidden => Err(ExecutionError::Malformed),
             (Revision(0), _) => Ok(ReadView::CURRENT),
             (Range::NEGATIVE_REVISION, _) => Err(ExecutionError::Compacted(compacted)),
             (at, _) if at > self.revision => Err(ExecutionError::FutureRevision(self.revision)),
             (at, None) if at >= compacted => Ok(ReadView::at(at)),
-            (at, Some(changes)) if at >= history.oldest_in_memory() => {
+            (at, Some(changes)) if at >= oldest => {
                 let until = Position(history.first_at(at.next()).0.saturating_add(changes));
                 Ok(ReadView { revision: at, until: until.min(history.first_at(at.next().next())) })
             }
@@ -224,8 +224,8 @@ impl Store {
         Ok(())
     }
 
-    /// Iterates over `keys` in order, with their entries in `view`, whose changes must be in memory. The entry is `None`
-    /// if the key did not exist then.
+    /// Iterates over `keys` in order, with their entries in `view`, whose changes must be in memory. The entry is
+    /// `None` if the key did not exist then.
     pub(super) fn entries_at<'s>(
         &'s self,
         keys: Keys<'s>,

@@ -272,7 +272,7 @@ fn typing_errors_do_not_become_data() {
     let many = alloc::vec!["count"; OPERATIONS_MAX].join("; ");
     assert!(parse_line(&many).is_ok());
     let error = parse_line(&(many + "; count")).unwrap_err().to_string();
-    assert_eq!(error, "Invalid command: the request has more than 1024 operations");
+    assert_eq!(error, "Invalid command: the request has more than 32768 operations");
 }
 
 #[test]

@@ -41,7 +41,9 @@ pub(super) struct Session {
 impl Session {
     /// Creates a session, which registers with the cluster at its first write.
     pub fn new(connection: ConnectionId, seed: u64, now: Time) -> Self {
-        let client = Client::new(vec!["this node".to_owned()], ClientOptions::default(), seed, now);
+        // A local request needs no frame, so only the limits of the gateway and of the store apply to its length.
+        let options = ClientOptions { payload_max: usize::MAX, ..ClientOptions::default() };
+        let client = Client::new(vec!["this node".to_owned()], options, seed, now);
         Self { client, connection, is_connected: false, inputs: VecDeque::new(), outputs: Vec::new() }
     }
 

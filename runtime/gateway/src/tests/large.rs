@@ -31,7 +31,7 @@ fn all_keys() -> RangeRequest {
 #[test]
 fn a_long_range_waits_for_its_reader_and_survives_a_compaction() {
     let mut world = world_with(20, MIB);
-    world.set_limits(Limits { reply_bytes_max: MIB, ..Limits::default() });
+    world.reconnect_with(Limits { reply_bytes_max: MIB, ..Limits::default() });
     let mut call = world.open("/etcdserverpb.KV/Range", &[]);
     call.send(&RangeRequest { limit: 19, ..all_keys() });
     world.run();
@@ -65,7 +65,7 @@ fn the_newest_of_many_keys_needs_memory_for_one_page() {
     let work_limits = WorkLimits { range_keys: 4, request_keys: 4, ..WorkLimits::DEFAULT };
     world.store = Store::with_work_limits(Default::default(), work_limits);
     (0..50).for_each(|number| put(&mut world, &format!("k{:02}", number * 7 % 50), 1000));
-    world.set_limits(Limits { reply_bytes_max: 10_000, ..Limits::default() });
+    world.reconnect_with(Limits { reply_bytes_max: 10_000, ..Limits::default() });
     let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
     let newest = world.range(&RangeRequest { limit: 2, sort_order, sort_target, ..all_keys() }).unwrap();
     let keys: Vec<_> = newest.kvs.into_iter().map(|pair| pair.key).collect();
@@ -102,7 +102,7 @@ fn a_deletion_whose_results_do_not_fit_into_memory_does_not_look_refused() {
     let deleted: DeleteRangeResponse = world_with(4, MIB).call("/etcdserverpb.KV/DeleteRange", &delete).unwrap();
     assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (4, 4));
     let mut world = world_with(4, MIB);
-    world.set_limits(Limits { reply_bytes_max: MIB, ..Limits::default() });
+    world.reconnect_with(Limits { reply_bytes_max: MIB, ..Limits::default() });
     let (code, text) = world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).unwrap_err();
     assert!(code == Code::Unavailable && text.starts_with("the request was executed, but"), "{text}");
     assert!(world.store.is_empty());

@@ -371,6 +371,12 @@ impl World {
         self.gateway.connect(CONNECTION);
     }
 
+    /// Like [`World::set_limits`], after the client has already connected.
+    fn reconnect_with(&mut self, limits: Limits) {
+        self.set_limits(limits);
+        self.client = client::Client::new("http://h:2379");
+    }
+
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, CodeAndText> {
         self.call("/etcdserverpb.KV/Range", request)
     }

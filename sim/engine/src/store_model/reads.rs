@@ -32,10 +32,8 @@ impl Execution<'_> {
 
     pub fn range(&mut self, range: Range<'_>) -> Outcome {
         let Range { keys, at, limit, order, part, modified, created, continuation } = range;
-        if continuation.is_some() && !self.is_read() {
-            return Err(ExecutionError::Malformed);
-        }
-        if at == Range::NEGATIVE_REVISION || at != Revision(0) && at < self.state.oldest && continuation.is_none() {
+        let may_be_compacted = continuation.is_some() && self.is_read();
+        if at == Range::NEGATIVE_REVISION || at != Revision(0) && at < self.state.oldest && !may_be_compacted {
             return Err(ExecutionError::Compacted(self.state.oldest));
         }
         if at > self.state.revision {

@@ -95,17 +95,19 @@ fn a_read_continues_after_a_compaction_until_its_history_is_freed() {
 }
 
 #[test]
-fn a_continuation_sees_a_part_of_a_transaction_and_cannot_be_part_of_a_write() {
+fn a_continuation_sees_a_part_of_a_transaction_and_compacted_history_only_in_a_read() {
     let mut harness = Harness::default();
     harness.run(&[put(b"a", b"1")]);
     harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::One(b"a"), limit: 1, previous: false }]);
     harness.run(&[put(b"c", b"3")]);
     let keys = |changes| query(&harness.store, continuation(2, changes)).matches('=').count();
     assert_eq!([0, 1, 2, 3].map(keys), [1, 2, 1, 1]);
+    harness.run(&[Operation::Compact { revision: Revision(4) }]);
+    assert_eq!(query(&harness.store, continuation(2, 0)), "a=1@2.2.1");
     let mut reply = Vec::new();
     let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
     harness.store.apply(&at, &encode(&[continuation(2, 0), put(b"d", b"")]).unwrap(), &mut reply);
-    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Malformed)));
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Compacted(Revision(4)))));
 }
 
 #[test]

@@ -72,8 +72,10 @@ fn the_generator_lowers_every_field_of_the_limits() {
     let store_fields = store_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
     let gateway_limits = format!("{:?}", Cluster::default().gateway_limits);
     let gateway_fields = gateway_limits.split(' ').filter_map(|word| word.strip_suffix(':'));
+    // `docs/simulator.md` names the tests of these fields.
+    let not_lowered = ["progress_interval", "transaction_operations_max", "message_bytes_max", "request_memory_max"];
     let gateway_keys: Vec<String> = gateway_fields
-        .filter(|field| *field != "progress_interval")
+        .filter(|field| !not_lowered.contains(field))
         .map(|field| [GATEWAY_PREFIX, field].concat())
         .collect();
     let core_fields = Limit::ALL.iter().map(|limit| limit.name());
