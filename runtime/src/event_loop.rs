@@ -26,7 +26,7 @@ use crate::{
     source::{Source, poll},
 };
 use iosdb_core::{
-    DiskAction, Fault, Input, Node, Note, OpId, Output, Time,
+    DiskAction, Fault, Input, Node, Note, OpId, Output, Span, Time,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
@@ -48,6 +48,8 @@ use std::{
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_ITERATION: usize = 64;
+/// Nor is a node woken again after this time, because it would not hear its peers.
+const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
 /// read slowly. Short requests may have long answers, and one read from a socket can contain many such requests.
 const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
@@ -297,7 +299,7 @@ impl<S: Service> EventLoop<S> {
             // The node's next step may take long, and these outputs should not wait for it.
             let has_io =
                 out[first_new..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
-            if is_over_budget(out) || has_io {
+            if is_over_budget(out) || has_io || now.since(*step_started_at) >= WAKE_TIME_PER_ITERATION {
                 return;
             }
         }

@@ -38,7 +38,7 @@ fn basic_calls_return_plain_values() {
     assert_eq!((store.delete("a").unwrap(), store.delete("a").unwrap()), (true, false));
     let too_many = (0..40_000).fold(Transaction::new(), |transaction, _| transaction.then(Operation::get("a")));
     assert!(matches!(store.commit(&too_many), Err(StoreError::Invalid(_))));
-    let refused = store.get(vec![0; 100_000]);
+    let refused = store.get(vec![0; 1_600_000]);
     assert!(matches!(refused, Err(StoreError::NotDone(WhyNotDone::Refused(_)))), "{refused:?}");
     // Too much data for a single reply.
     let value = vec![b'v'; 1_000_000];

@@ -34,11 +34,15 @@ fn metric(cluster: &Cluster, id: u8, name: &str) -> f64 {
     page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap_or_else(|| panic!("{page}"))
 }
 
+/// The peak of the resident memory, without the program's code, which is several times larger in a debug build.
 #[cfg(target_os = "linux")]
 fn peak_memory(cluster: &Cluster, id: u8) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).as_raw_nonzero())).unwrap();
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB")).unwrap();
-    kib.trim().parse::<usize>().unwrap() << 10
+    let bytes = |name| {
+        let kib = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB")).unwrap();
+        kib.trim().parse::<usize>().unwrap() << 10
+    };
+    bytes("VmHWM:") - bytes("RssFile:")
 }
 
 #[cfg(target_os = "linux")]

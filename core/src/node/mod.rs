@@ -14,6 +14,7 @@
 //! that output and wakes the node again. The node then executes the batch while disks and peers work.
 
 mod announcements;
+mod long_batches;
 mod ready_reads;
 mod replay;
 mod requests;
@@ -23,7 +24,7 @@ mod watches;
 use crate::{
     audit::{self, AuditResult},
     backup::Origin,
-    batch::{Batch, Command},
+    batch::Batch,
     configuration::Configuration,
     histogram::Latencies,
     history::{ConfigurationHistory, EpochConfiguration},
@@ -51,6 +52,7 @@ use alloc::{
 };
 use announcements::Announcements;
 use core::fmt;
+use long_batches::LongBatches;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
 use replay::{StateReplay, execute_batch};
@@ -138,8 +140,7 @@ pub struct Node<S> {
     machine: Machine<S>,
     /// All entries up to this index have been executed.
     applied: Index,
-    /// The execution time of the entries up to this index has been estimated.
-    estimated: Index,
+    long_batches: LongBatches,
     /// Whether the last step postponed the execution of batches, so that its output could be sent first. If so, the
     /// next step begins by executing those batches.
     is_execution_deferred: bool,
@@ -251,7 +252,7 @@ impl<S: Service> Node<S> {
             rng,
             journal,
             applied: machine.applied(),
-            estimated: replica.log().commit_index(),
+            long_batches: LongBatches::above(replica.log().commit_index()),
             replica,
             is_execution_deferred: false,
             peak_history_bytes: machine.service().history_size(),
@@ -275,6 +276,7 @@ impl<S: Service> Node<S> {
     /// Processes one input and appends the actions to perform to `out`. Never blocks or fails, and never panics on
     /// input from outside. The driver must read `now` after the input has arrived, because leases rely on it.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        self.measure_execution(now, matches!(input, Input::Wake));
         self.now = self.now.max(now);
         if self.phase == Phase::Stopped {
             return out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
@@ -643,21 +645,6 @@ impl<S: Service> Node<S> {
                 room = room.saturating_sub(commands);
                 !fits
             })
-    }
-
-    /// Tells the replica about new batches that will keep all members busy for long.
-    #[inline]
-    fn estimate_execution(&mut self) {
-        let log = self.replica.log();
-        let (first, last) = (self.estimated.max(self.applied).next(), log.last());
-        let batches = (first.0..=last.0).filter_map(|index| log.at(Index(index)).accepted.as_ref());
-        let estimate = |(_, batch): &(View, Batch)| {
-            let requests = &mut batch.commands().filter_map(Command::payload);
-            batch.stamp().map_or(0, |stamp| self.machine.service().execution_time(stamp.time, requests).0)
-        };
-        let time = Span(batches.map(estimate).sum());
-        self.estimated = last;
-        self.replica.expect_long_execution(self.now, time);
     }
 
     /// Executes everything that is committed, and lets a new leader accept requests once it has applied the entries

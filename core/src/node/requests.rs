@@ -195,7 +195,8 @@ impl<S: Service> Node<S> {
         while let Some(read) = self.ready_reads.next(&self.config.options.limits) {
             bytes += ANSWER_BYTES_MIN;
             match read {
-                Ok(read) => bytes += self.answer_read(out, &read),
+                // Visiting a key takes at least as long as sending a byte.
+                Ok(read) => bytes += self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload),
                 Err(refused) => refuse(out, &refused),
             }
             if bytes >= self.config.options.limits.answer_bytes_per_step && !self.ready_reads.is_empty() {

@@ -74,14 +74,10 @@ impl Replica {
         }
     }
 
-    /// Expects the members to be silent for `time`, while each executes a batch that this replica has just accepted.
-    /// Their silence then causes no election and no step-down. A broken link still does.
-    #[inline]
-    pub fn expect_long_execution(&mut self, now: Time, time: Span) {
-        if time > self.options.heartbeat {
-            let time = Span(self.busy_until.since(now).0.saturating_add(time.0)).min(EXECUTION_TIME_MAX);
-            self.busy_until = self.busy_until.max(now + time.max(self.options.election_timeout));
-        }
+    /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
+    /// causes no election and no step-down. A broken link still does.
+    pub fn expect_pause(&mut self, now: Time, time: Span) {
+        self.busy_until = now + time.min(EXECUTION_TIME_MAX);
     }
 
     /// Until when this follower's leader is not missed.

@@ -203,6 +203,12 @@ count_methods! {
         /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
         fn query(&self, request: &[u8], reply: &mut Vec<u8>);
 
+        /// An upper bound on the keys that [`Service::query`] visits, or zero if they are few. A node answers only a
+        /// bounded amount in one step.
+        fn query_cost(&self, _request: &[u8]) -> usize {
+            0
+        }
+
         /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
         /// [`Access::Read`] it must not write, whatever the client claims.
         fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;

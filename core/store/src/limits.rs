@@ -12,11 +12,14 @@ pub struct WorkLimits {
     /// Keys that one page of a range visits, unless it only counts or must be sorted. This keeps other requests from
     /// waiting behind a long read. A reply that hits the limit includes the key at which to continue.
     pub range_keys: usize,
-    /// Keys that one page of a count visits, and that a read-only request sorts.
+    /// Keys that one request visits, with all its ranges, conditions and deletions.
     pub request_keys: usize,
-    /// With all its ranges, conditions and deletions, a request visits at most `request_keys` keys, plus this many for
-    /// each key of the store. So a request may touch all keys, but not a thousand times.
+    /// After [`AllowLarge`](crate::Operation::AllowLarge), a request may visit this many keys more for each key of the
+    /// store. So it may touch all keys, but not a thousand times.
     pub key_passes: usize,
+    /// Bytes of watch events that the deletions of one request, or the end of one lease, may cause. A large request has
+    /// no such limit.
+    pub deletion_bytes: usize,
     /// Before each batch, expired leases are revoked until this many keys are deleted; a lease itself counts as one
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
     /// bounds the latency of a batch.
@@ -31,6 +34,7 @@ impl WorkLimits {
         range_keys: 10_000,
         request_keys: 100_000,
         key_passes: 4,
+        deletion_bytes: 16 << 20,
         expired_keys: 10_000,
         scanned_changes: 10_000,
     };

@@ -19,7 +19,10 @@
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
-use super::codec::{Codec, Cursor, List, push_bytes, push_words};
+use super::{
+    codec::{Codec, Cursor, List, push_bytes, push_words},
+    limits::WorkLimits,
+};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span};
@@ -47,7 +50,7 @@ pub struct Pair<'a> {
 }
 
 /// The encoded size of a pair in bytes, excluding its key and value.
-const PAIR_OVERHEAD_BYTES: usize = 40;
+pub(super) const PAIR_OVERHEAD_BYTES: usize = 40;
 
 impl Pair<'_> {
     fn encoded_len(&self) -> usize {
@@ -186,7 +189,7 @@ pub enum ExecutionError {
     Compacted(Revision),
     /// The requested revision is in the future. Contains the current revision.
     FutureRevision(Revision),
-    /// The request visits too many keys, or its result does not fit into a reply.
+    /// The request visits or deletes too many keys, or its result does not fit into a reply.
     TooLarge,
 }
 
@@ -369,15 +372,22 @@ fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
 }
 
+/// Maximum bytes of all keys in a reply at which ranges continue. Two keys of the largest size fit.
+const NEXT_KEY_BYTES_MAX: usize = 20 << 20;
+
 /// Writes the reply to one request.
 pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The offset in `out` at which the reply starts.
     start: usize,
-    /// Bytes that remain of [`WorkLimits::reply_bytes`](crate::WorkLimits::reply_bytes).
+    /// Bytes that remain of [`WorkLimits::reply_bytes`].
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
+    /// Bytes of watch events that the request's deletions may still cause.
+    deletion_bytes_left: usize,
+    /// Bytes that remain of [`NEXT_KEY_BYTES_MAX`].
+    next_key_bytes_left: usize,
     /// The next item fits, however long it is.
     has_room_for_any_item: bool,
     /// The next count may use the index of keys. That work is not limited, so a request does it only once.
@@ -385,10 +395,19 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(out: &'a mut Vec<u8>, bytes_left: usize, visits_left: usize) -> Self {
+    pub fn new(out: &'a mut Vec<u8>, limits: &WorkLimits) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self { out, start, bytes_left, visits_left, has_room_for_any_item: false, may_count_by_index: false }
+        Self {
+            out,
+            start,
+            bytes_left: limits.reply_bytes,
+            visits_left: limits.request_keys,
+            deletion_bytes_left: limits.deletion_bytes,
+            next_key_bytes_left: NEXT_KEY_BYTES_MAX,
+            has_room_for_any_item: false,
+            may_count_by_index: false,
+        }
     }
 
     /// The writer for a request that only reads. Its first item may exceed the size limit, so that every entry that was
@@ -420,6 +439,17 @@ impl<'a> Writer<'a> {
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.visits_left = self.visits_left.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
         Ok(())
+    }
+
+    /// Charges the event bytes of deletions against the request's limit.
+    pub fn charge_deletion(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
+        self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
+        Ok(())
+    }
+
+    /// Lets the request visit this many keys more, and delete any amount.
+    pub fn allow_large(&mut self, visits: usize) {
+        (self.visits_left, self.deletion_bytes_left) = (self.visits_left.saturating_add(visits), usize::MAX);
     }
 
     pub fn written(&mut self, previous: Option<Pair<'_>>) -> Result<(), ExecutionError> {
@@ -543,12 +573,15 @@ impl PairsWriter<'_, '_> {
     }
 
     /// Ends the list. `next` is the key at which to continue, if `more` is set.
-    pub fn end(self, more: bool, next: &[u8]) {
+    pub fn end(self, more: bool, next: &[u8]) -> Result<(), ExecutionError> {
+        let bytes_left = &mut self.writer.next_key_bytes_left;
+        *bytes_left = bytes_left.checked_sub(next.len()).ok_or(ExecutionError::TooLarge)?;
         let out = &mut *self.writer.out;
         let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");
         out[self.start..self.start + 8].copy_from_slice(&self.count.to_le_bytes());
         out[self.start + 8..self.start + 12].copy_from_slice(&length.to_le_bytes());
         out.push(u8::from(more));
         push_bytes(out, next);
+        Ok(())
     }
 }

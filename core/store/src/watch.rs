@@ -12,10 +12,16 @@
 use crate::{
     Keys, List, Pair,
     codec::{Codec, Cursor, encode_list, push_bytes, push_words},
+    reply::PAIR_OVERHEAD_BYTES,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::Revision;
+
+/// The encoded size of a deletion event in bytes, without the previous entry.
+pub(super) fn deletion_bytes(key: &[u8]) -> usize {
+    8 + PAIR_OVERHEAD_BYTES + key.len() + 1 + 4
+}
 
 /// The changes that a client wants to see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -154,7 +154,10 @@ impl Exchange {
     pub fn finish(&mut self, result: Result<(), Error>) {
         let Some((method, reply)) = self.call.take() else { return };
         let result = match result {
-            Ok(()) if reply.len() > REPLY_MAX => Err(Error::reply_too_long(REPLY_MAX)),
+            Ok(()) if reply.len() <= REPLY_MAX => Ok(()),
+            Ok(()) if method.path.ends_with("/Range") => Err(Error::reply_too_long(REPLY_MAX)),
+            // The call may have written.
+            Ok(()) => Err(Error::results_lost(&Error::reply_too_long(REPLY_MAX))),
             result => result,
         };
         match result {
@@ -170,7 +173,7 @@ impl Exchange {
             Err(error) if method.is_server_streaming => {
                 self.respond(response(error.code.http_status(), error_line(&error)))
             }
-            // After a part of a long message, this leaves a body that is no valid JSON, so no client takes it for whole.
+            // After a part of a long message, this leaves invalid JSON, so no client takes the body for complete.
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
     }

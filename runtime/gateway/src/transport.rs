@@ -18,7 +18,7 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus some room for its encoding.
+/// Largest message from a client, by default. As in etcd, this is 1.5 MiB for the request, plus room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// At most this many received bytes are buffered while the HTTP library is not reading. `hyper` does not read
 /// while a request is unanswered, and `h2` does not read while the client has not read the answer to a ping.

@@ -366,7 +366,7 @@ fn another_node_or_configuration_is_refused() {
     .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
         the data directory was formatted with other members or other settings in
-        [cluster] (hash e33a74977f4b0479, now 0000000000000001). Give the configuration
+        [cluster] (hash af6e7405ba970638, now 0000000000000001). Give the configuration
         that it was formatted with, or copy the file `genesis` into it from the data
         directory of another member. Only if this member has never been in a running
         cluster, remove the directory and format it again"#]]

@@ -301,7 +301,12 @@ impl Watches {
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         if !watch.is_queued && watch.wants_turn() {
             watch.is_queued = true;
-            if watch.is_catching_up { &mut self.backlog } else { &mut self.queue }.push_back(id);
+            match watch.offset {
+                0 if watch.is_catching_up => self.backlog.push_back(id),
+                0 => self.queue.push_back(id),
+                // A client buffers the fragments of a revision, so a watch finishes its revision before others begin.
+                _ => self.queue.push_front(id),
+            }
         }
     }
 

@@ -95,6 +95,10 @@ pub enum Operation<'a> {
     /// Allows later operations in this request to change a key that the request has already changed. Each change
     /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
+    /// Lifts the [limits](crate::WorkLimits) on the keys that later operations in this request compare, delete, or
+    /// attach to a lease. Such a request may pause all others for seconds. It needs this permission, so that a request
+    /// that was refused in an existing log stays refused.
+    AllowLarge,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
         alarm: Alarm,
@@ -153,6 +157,7 @@ impl<'a> Operation<'a> {
             Operation::Compact { .. } => "compaction",
             Operation::RaiseRevision { .. } => "raise of the revision",
             Operation::AllowRewrites => "permission to rewrite",
+            Operation::AllowLarge => "permission to be large",
             Operation::Alarm { .. } => "change of an alarm",
         }
     }
@@ -173,14 +178,14 @@ impl<'a> Operation<'a> {
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{
-            Alarm, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential, RaiseRevision,
-            Range, Refresh, Revoke, ShowLease,
+            Alarm, AllowLarge, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential,
+            RaiseRevision, Range, Refresh, Revoke, ShowLease,
         };
         match *self {
             Put(put) => Some(put.key),
             Increment { key, .. } => Some(key),
             // The key of a sequential put is new, and is not known until the put is executed.
-            Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites => None,
+            Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
             Compact { .. } | RaiseRevision { .. } | Alarm { .. } => None,
         }
@@ -228,6 +233,7 @@ const COMPACT: u8 = 12;
 const RAISE_REVISION: u8 = 13;
 const ALLOW_REWRITES: u8 = 14;
 const ALARM: u8 = 15;
+const ALLOW_LARGE: u8 = 16;
 
 mod delete_flags {
     pub const LIMIT: u8 = 1;
@@ -286,6 +292,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             Operation::Compact { revision } => push_numbers(out, COMPACT, [revision.0]),
             Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
             Operation::AllowRewrites => out.push(ALLOW_REWRITES),
+            Operation::AllowLarge => out.push(ALLOW_LARGE),
             Operation::Alarm { alarm, is_active } => {
                 out.push(ALARM);
                 alarm.encode(out);
@@ -322,6 +329,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             COMPACT => Operation::Compact { revision: Revision(from.u64()?) },
             RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
+            ALLOW_LARGE => Operation::AllowLarge,
             ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
             _ => return None,
         })

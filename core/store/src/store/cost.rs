@@ -37,6 +37,10 @@ impl Store {
                     let branches = [then, otherwise].map(|branch| self.operations_time(branch, keys_left).0);
                     Span(VISIT_TIME.times(compared).0 + branches[0] + branches[1])
                 }
+                Operation::AllowLarge => {
+                    *keys_left = self.work_limits.request_keys.saturating_add(self.large_visits());
+                    Span::ZERO
+                }
                 _ => Span::ZERO,
             }
             .0;

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     ExecutionError, Keys, List, Metadata, Operation, Put, PutLease, reply::Writer, request::RAISED_REVISION_MAX,
+    watch::deletion_bytes,
 };
 use alloc::{boxed::Box, format, string::ToString, vec::Vec};
 use core::mem;
@@ -25,14 +26,21 @@ struct Execution<'a> {
     operation_count: u32,
     /// Whether [`Operation::AllowRewrites`] has been executed, so that a key may change more than once.
     may_rewrite: bool,
+    /// Whether [`Operation::AllowLarge`] has been executed.
+    is_large: bool,
 }
 
 impl Store {
     pub(super) fn execute(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
         let start = self.history.end();
-        let mut execution =
-            Execution { at, revision: Revision(self.revision.0 + 1), operation_count: 0, may_rewrite: false };
-        let mut writer = self.writer(reply);
+        let mut execution = Execution {
+            at,
+            revision: Revision(self.revision.0 + 1),
+            operation_count: 0,
+            may_rewrite: false,
+            is_large: false,
+        };
+        let mut writer = Writer::new(reply, &self.work_limits);
         let result = self.run(&mut execution, List::new(request), &mut writer);
         if let Err(error) = result {
             self.undo(start);
@@ -107,6 +115,14 @@ impl Store {
                     execution.may_rewrite = true;
                     writer.done();
                 }
+                Operation::AllowLarge => {
+                    writer.allow_large(if mem::replace(&mut execution.is_large, true) {
+                        0
+                    } else {
+                        self.large_visits()
+                    });
+                    writer.done();
+                }
                 Operation::Alarm { alarm, is_active } => {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
@@ -152,6 +168,9 @@ impl Store {
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
+            if !execution.is_large && !self.leases.can_attach(lease, key, self.work_limits.deletion_bytes) {
+                return Err(ExecutionError::TooLarge);
+            }
         }
         let key_hash = xxh3_64(key);
         let Some((stored, entry)) = self.entries.get_mut(key, key_hash) else {
@@ -203,6 +222,7 @@ impl Store {
                 return Err(ExecutionError::DuplicateKey(Box::from(key.as_slice())));
             }
             writer.visit()?;
+            writer.charge_deletion(deletion_bytes(key.as_slice()))?;
             deleted.push(key.clone());
         }
         let mut pairs = writer.pairs(true);
@@ -217,8 +237,7 @@ impl Store {
             self.history.push(execution.revision, key, Some(entry), true);
             pushed?;
         }
-        pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice));
-        Ok(())
+        pairs.end(next.is_some(), next.as_ref().map_or(b"", Key::as_slice))
     }
 
     fn increment(

@@ -4,6 +4,7 @@
 //! neither does a pause of the leader: no lease expires because of the pause when the leader resumes.
 
 use super::key::Key;
+use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
@@ -32,6 +33,8 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
+    /// Bytes of watch events that ending the lease will cause: all its keys are deleted at one revision.
+    deletion_bytes: usize,
 }
 
 /// All leases.
@@ -97,6 +100,12 @@ impl Leases {
         self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())
     }
 
+    /// Whether the lease has room for this key, or already holds it.
+    pub fn can_attach(&self, lease: LeaseId, key: &[u8], bytes_max: usize) -> bool {
+        let Some(lease) = self.leases.get(&lease) else { return false };
+        lease.deletion_bytes + deletion_bytes(key) <= bytes_max || lease.keys.contains(&Key::new(key))
+    }
+
     pub fn count(&self) -> usize {
         self.leases.len()
     }
@@ -117,7 +126,7 @@ impl Leases {
         self.save_for_snapshot(lease);
         self.fingerprint = self.fingerprint.wrapping_add(expiry.hash(lease));
         self.by_expiry.insert((expiry.end, lease));
-        let before = self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new() });
+        let before = self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0 });
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
@@ -136,7 +145,7 @@ impl Leases {
     /// Removes a lease, and returns its keys.
     pub fn remove(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
         self.save_for_snapshot(lease);
-        let Lease { expiry, keys } = self.leases.remove(&lease)?;
+        let Lease { expiry, keys, .. } = self.leases.remove(&lease)?;
         self.fingerprint = self.fingerprint.wrapping_sub(expiry.hash(lease));
         self.by_expiry.remove(&(expiry.end, lease));
         Some(keys)
@@ -148,11 +157,16 @@ impl Leases {
         if from == to {
             return;
         }
-        if let Some(lease) = self.leases.get_mut(&from) {
-            lease.keys.remove(key);
+        let bytes = deletion_bytes(key.as_slice());
+        if let Some(lease) = self.leases.get_mut(&from)
+            && lease.keys.remove(key)
+        {
+            lease.deletion_bytes -= bytes;
         }
-        if let Some(lease) = self.leases.get_mut(&to) {
-            lease.keys.insert(key.clone());
+        if let Some(lease) = self.leases.get_mut(&to)
+            && lease.keys.insert(key.clone())
+        {
+            lease.deletion_bytes += bytes;
         }
     }
 
@@ -162,6 +176,10 @@ impl Leases {
         let leases = || self.leases.iter();
         let keys = leases().flat_map(|(id, lease)| lease.keys.iter().map(|key| (*id, key)));
         audit::compare("keys of leases", keys.collect(), attached)?;
+        for lease in self.leases.values() {
+            let bytes = lease.keys.iter().map(|key| deletion_bytes(key.as_slice())).sum();
+            audit::compare("deletion bytes of a lease", lease.deletion_bytes, bytes)?;
+        }
         let by_expiry = leases().map(|(id, lease)| (lease.expiry.end, *id)).collect();
         audit::compare("expiry queue of leases", &self.by_expiry, &by_expiry)?;
         audit::require(has_snapshot || self.capture.is_none(), "leases are saved for a snapshot that has ended")?;

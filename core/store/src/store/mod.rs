@@ -18,7 +18,7 @@ pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 
 use crate::{
-    Keys, List, Metadata, Operation, Pair, Watch, WorkLimits, is_refresh,
+    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits, is_refresh,
     reply::{self, Writer},
     request,
 };
@@ -188,9 +188,9 @@ impl Store {
         self.limits.compacted_bytes_max.min(self.history_bytes)
     }
 
-    fn writer<'a>(&self, reply: &'a mut Vec<u8>) -> Writer<'a> {
-        let WorkLimits { reply_bytes, request_keys, key_passes, .. } = self.work_limits;
-        Writer::new(reply, reply_bytes, request_keys.saturating_add(key_passes.saturating_mul(self.len())))
+    /// The keys that a large request may visit in addition.
+    fn large_visits(&self) -> usize {
+        self.work_limits.key_passes.saturating_mul(self.len())
     }
 
     // ---- Changes of single keys. The caller records them in the history.
@@ -275,8 +275,8 @@ impl Service for Store {
     }
 
     fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
-        let mut keys_left = self.len().saturating_mul(1 + self.work_limits.key_passes);
-        let times = requests.map(|request| self.operations_time(List::new(request), &mut keys_left).0);
+        let time_of = |request| self.operations_time(List::new(request), &mut { self.work_limits.request_keys }).0;
+        let times = requests.map(time_of);
         Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 
@@ -285,10 +285,15 @@ impl Service for Store {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        let mut writer = self.writer(reply).for_read();
+        let mut writer = Writer::new(reply, &self.work_limits).for_read();
         if let Err(error) = self.read_all(List::new(request), &mut writer) {
             writer.refuse(&error);
         }
+    }
+
+    fn query_cost(&self, request: &[u8]) -> usize {
+        let is_short = |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }));
+        if List::new(request).items().all(is_short) { 0 } else { self.len() }
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {

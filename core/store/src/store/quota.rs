@@ -46,7 +46,12 @@ impl Store {
         }
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
         let mut growth = Growth::default();
-        self.estimate_growth(operations, is_below_ceiling, &mut growth, &mut self.writer(&mut Vec::new()));
+        self.estimate_growth(
+            operations,
+            is_below_ceiling,
+            &mut growth,
+            &mut Writer::new(&mut Vec::new(), &self.work_limits),
+        );
         let allowance = if is_below_ceiling { growth.freed_bytes + SLACK_BYTES } else { 0 };
         let fits_reserve = self.reserve_used() + growth.reserved_bytes <= (quota / 16).max(RESERVE_BYTES_MIN);
         let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };

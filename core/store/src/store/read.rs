@@ -25,13 +25,6 @@ pub(super) enum Pagination {
     Forbidden,
 }
 
-impl Pagination {
-    /// The most keys that one range visits, if a page has `page_keys` keys.
-    fn keys_max(self, page_keys: usize) -> usize {
-        if self == Pagination::Allowed { page_keys } else { usize::MAX }
-    }
-}
-
 impl Store {
     /// Evaluates a request that only reads.
     pub(super) fn read_all(
@@ -128,7 +121,7 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let view = self.view_of(range, pagination)?;
         if range.order != Order::default() {
-            return self.read_sorted_range(range, view, pagination, writer);
+            return self.read_sorted_range(range, view, writer);
         }
         let is_plain_count = range.part == Part::Count && !range.is_filtered();
         let may_use_index = is_plain_count && range.limit == u32::MAX && writer.take_index_count();
@@ -137,16 +130,14 @@ impl Store {
         let is_current = view.revision >= self.history.latest();
         if is_plain_count && range.keys == Keys::ALL && is_current {
             found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
-            found.end(self.len() as u64 > u64::from(range.limit), b"");
-            return Ok(());
+            return found.end(self.len() as u64 > u64::from(range.limit), b"");
         }
         if may_use_index && let Some(count) = self.count_by_index(range.keys, view) {
             found.add_to_count(count);
-            found.end(false, b"");
-            return Ok(());
+            return found.end(false, b"");
         }
         let WorkLimits { request_keys, range_keys, .. } = self.work_limits;
-        let visited_max = pagination.keys_max(if range.part == Part::Count { request_keys } else { range_keys });
+        let visited_max = if range.part == Part::Count { request_keys } else { range_keys };
         for (visited, (key, entry)) in self.entries_at(range.keys, view).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
@@ -164,12 +155,10 @@ impl Store {
                 if !is_at_limit && pagination == Pagination::Forbidden {
                     return Err(ExecutionError::TooLarge);
                 }
-                found.end(true, key.as_slice());
-                return Ok(());
+                return found.end(true, key.as_slice());
             }
         }
-        found.end(false, b"");
-        Ok(())
+        found.end(false, b"")
     }
 
     /// Counts the keys in `view` without visiting them: counts the current keys, and undoes the changes since then.
@@ -197,16 +186,11 @@ impl Store {
         &self,
         range: &Range<'_>,
         view: ReadView,
-        pagination: Pagination,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
             writer.visit()?;
-            // A client that only reads can sort the pages itself, without blocking the member.
-            if entries.len() == pagination.keys_max(self.work_limits.request_keys) {
-                return Err(ExecutionError::TooLarge);
-            }
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         // The sort is stable, so ties stay in the order of their keys in both directions.
@@ -220,8 +204,7 @@ impl Store {
                 found.push(pair(key, entry, range.part))?;
             }
         }
-        found.end(entries.len() > range.limit as usize, b"");
-        Ok(())
+        found.end(entries.len() > range.limit as usize, b"")
     }
 
     /// Iterates over `keys` in order, with their entries in `view`, whose changes must be in memory. The entry is

@@ -447,12 +447,14 @@ fn small_requests_that_touch_too_many_bytes_or_keys_are_refused() {
 }
 
 #[test]
-fn a_lease_holds_any_amount_of_keys_and_their_deletions_come_in_fragments() {
+fn large_requests_attach_any_amount_of_keys_to_a_lease_and_their_deletions_come_in_fragments() {
     let mut harness = Harness::default();
     harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     for key in (0..200).map(|key| vec![key; 100_000]) {
         let put = Put { key: &key, value: Some(b""), lease: PutLease::To(LeaseId(1)), previous: false };
-        assert_eq!(show(&harness.run(&[Operation::Put(put)])), "ok");
+        let fits = usize::from(key[0]) < WorkLimits::DEFAULT.deletion_bytes / 100_053;
+        assert_eq!(show(&harness.run(&[Operation::Put(put)])), if fits { "ok" } else { TOO_LARGE });
+        assert!(!show(&harness.run(&[Operation::AllowLarge, Operation::Put(put)])).contains("refused"));
     }
     assert_eq!(show(&harness.run(&[Operation::Revoke { lease: LeaseId(1) }])), "done");
     let (watch, revision) = (Watch::new(Keys::ALL).to_bytes(), harness.store.revision());
@@ -463,6 +465,15 @@ fn a_lease_holds_any_amount_of_keys_and_their_deletions_come_in_fragments() {
         fragments.push(List::<Event<'_>>::new(&events).items().count());
     }
     assert_eq!(fragments, [21, 21, 21, 21, 21, 21, 21, 21, 21, 11]);
+}
+
+#[test]
+fn the_keys_at_which_ranges_continue_are_limited_in_their_sum() {
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b""), put(&[b'b'; 1 << 20], b"")]);
+    let first = Operation::Range(Range { limit: 1, ..Range::new(Keys::ALL) });
+    let is_refused = |count| harness.run(&alloc::vec![first; count]).len() < 100;
+    assert_eq!([20, 21].map(is_refused), [false, true]);
 }
 
 #[test]

@@ -10,11 +10,13 @@
 
 mod call;
 mod inbox;
+mod long_replies;
 mod requests;
 mod state;
 
 pub(crate) use call::Call;
 pub(crate) use inbox::CallEvent;
+pub(crate) use long_replies::LongReply;
 pub use requests::REQUEST_TIMEOUT;
 pub(crate) use state::CallOutput;
 

@@ -1,5 +1,6 @@
 //! The state that all calls share with their scheduler.
 
+use super::long_replies::LongReplies;
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
@@ -47,6 +48,7 @@ pub(super) struct Shared {
     pub recipients: BTreeMap<RequestId, Recipient>,
     pub timers: BTreeSet<(Time, CallId)>,
     pub outputs: Vec<CallOutput>,
+    pub long_replies: LongReplies,
 }
 
 impl Shared {
@@ -63,6 +65,7 @@ impl Shared {
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
+            long_replies: LongReplies::default(),
         }
     }
 

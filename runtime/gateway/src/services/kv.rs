@@ -6,11 +6,11 @@ use super::{
     request, results, transactions,
 };
 use crate::{
-    calls::Call,
+    calls::{Call, LongReply},
     error::{self, Error},
     messages::etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-        RangeRequest, TxnRequest, TxnResponse,
+        RangeRequest, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
 };
 use bytes::Bytes;
@@ -22,8 +22,7 @@ const HEALTH_KEY: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
-    let read = async |strategy| read_first_page(call, &request, strategy).await;
-    let (revision, partial) = ReadStrategy::with_fallback(read).await?;
+    let (revision, partial, _permit) = begin_range(call, &request).await?;
     partial.reply(call, &request, revision).await
 }
 
@@ -32,8 +31,25 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
     if !ranges::can_stream(&request) {
         return Err(error::NOT_STREAMED);
     }
-    let (revision, partial) = read_first_page(call, &request, ReadStrategy::Paged).await?;
+    let (revision, partial, _permit) = begin_range(call, &request).await?;
     partial.reply_in_chunks(call, &request, revision).await
+}
+
+/// Reads the first page. A long range also needs a permit, and holds no page while it waits for one.
+async fn begin_range(
+    call: &Call,
+    request: &RangeRequest,
+) -> Result<(Revision, PartialRange, Option<LongReply>), Error> {
+    let mut permit = None;
+    loop {
+        let read = async |strategy| read_first_page(call, request, strategy).await;
+        let (revision, partial) = ReadStrategy::with_fallback(read).await?;
+        if !partial.is_long() || permit.get_or_insert_with(|| LongReply::request(call)).is_granted() {
+            return Ok((revision, partial, permit));
+        }
+        drop(partial);
+        permit.as_mut().expect("it was requested above").wait(call).await?;
+    }
 }
 
 async fn read_first_page(
@@ -82,7 +98,16 @@ pub(super) fn put_response(reply: &Bytes, result: &OperationResult<'_>) -> Resul
 pub async fn put(call: &Call, put: PutRequest) -> Result<PutResponse, Error> {
     check_put(&put)?;
     let (revision, reply) = call.execute(ExecutionMode::Write, request(put_operation(&put))).await?;
-    Ok(PutResponse { header: call.header(revision), ..put_response(&reply, &only_result(&reply)?)? })
+    let (revision, response) = match only_result(&reply) {
+        Err(error) if error == error::REQUEST_TOO_LARGE => {
+            match Box::pin(large_writes::single(call, Request::RequestPut(put))).await? {
+                (revision, Some(Response::ResponsePut(response))) => (revision, response),
+                _ => return Err(error::UNEXPECTED_REPLY),
+            }
+        }
+        result => (revision, put_response(&reply, &result?)?),
+    };
+    Ok(PutResponse { header: call.header(revision), ..response })
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
@@ -100,27 +125,32 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
         return Err(error::EMPTY_KEY);
     }
     let (revision, reply) = call.execute(ExecutionMode::Write, request(delete_operation(&delete))).await?;
-    match only_result(&reply) {
-        Err(error) if error == error::REQUEST_TOO_LARGE && delete.prev_kv => {
-            Box::pin(large_writes::delete(call, delete)).await
+    let (revision, response) = match only_result(&reply) {
+        Err(error) if error == error::REQUEST_TOO_LARGE => {
+            match Box::pin(large_writes::single(call, Request::RequestDeleteRange(delete))).await? {
+                (revision, Some(Response::ResponseDeleteRange(response))) => (revision, response),
+                _ => return Err(error::UNEXPECTED_REPLY),
+            }
         }
-        result => Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &result?)? }),
-    }
+        result => (revision, delete_response(&reply, &result?)?),
+    };
+    Ok(DeleteRangeResponse { header: call.header(revision), ..response })
 }
 
 pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
     let has_overlap = transactions::check(&transaction, call.limits().transaction_operations_max)?;
     let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
-    let (revision, mut response) = if transactions::has_writes(&transaction) {
-        match execute(ReadStrategy::SingleRequest).await {
-            // The refused transaction has changed nothing.
-            Err(error) if error == error::REQUEST_TOO_LARGE => {
-                Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await?
-            }
-            result => result?,
-        }
+    let result = if transactions::has_writes(&transaction) {
+        execute(ReadStrategy::SingleRequest).await
     } else {
-        ReadStrategy::with_fallback(execute).await?
+        ReadStrategy::with_fallback(execute).await
+    };
+    let (revision, mut response) = match result {
+        // The refused transaction has changed nothing.
+        Err(error) if error == error::REQUEST_TOO_LARGE => {
+            Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await?
+        }
+        result => result?,
     };
     transactions::add_headers(&mut response, revision);
     Ok(TxnResponse { header: call.header(revision), ..response })

@@ -1,8 +1,11 @@
-//! Writes whose results do not fit into one reply of the store.
+//! Writes that touch many keys, or whose results do not fit into one reply of the store.
 //!
 //! Every member builds the reply to a write, and keeps it for retries, so the store refuses a write with a long reply.
-//! The gateway then executes the write without its ranges and previous entries, and reads those from the history
-//! afterwards. The write is still atomic, and each read sees the state that it would have seen inside the write.
+//! The gateway then executes the write as a large request, without its ranges and previous entries, and reads those
+//! from the history afterwards. The write is still atomic, and each read sees the state that it would have seen in it.
+//!
+//! A read-only transaction with conditions on very many keys takes the same path, because members expect a long pause
+//! only from the log.
 
 use super::{
     kv::execute_transaction,
@@ -10,24 +13,19 @@ use super::{
 };
 use crate::{
     calls::Call,
-    error::{self, Error},
+    error::Error,
     messages::etcdserverpb::{
-        DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request,
-        response_op::Response,
+        RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
 };
 use bytes::Bytes;
 use iosdb_core::Revision;
 
-pub(super) async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-    let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
+/// Executes one put or deletion. Returns the revision after it, and the response without a header.
+pub(super) async fn single(call: &Call, request: Request) -> Result<(Revision, Option<Response>), Error> {
+    let success = vec![RequestOp { request: Some(request) }];
     let (revision, mut response) = transaction(call, &TxnRequest { success, ..Default::default() }, false).await?;
-    match response.responses.pop().and_then(|operation| operation.response) {
-        Some(Response::ResponseDeleteRange(deleted)) => {
-            Ok(DeleteRangeResponse { header: call.header(revision), ..deleted })
-        }
-        _ => Err(error::UNEXPECTED_REPLY),
-    }
+    Ok((revision, response.responses.pop().and_then(|operation| operation.response)))
 }
 
 /// Returns the revision after the transaction, and the response without headers.
@@ -38,7 +36,7 @@ pub(super) async fn transaction(
 ) -> Result<(Revision, TxnResponse), Error> {
     let mut write = transaction.clone();
     remove_reads(&mut write);
-    let (revision, mut response) = execute_transaction(call, &write, has_overlap, ReadStrategy::SingleRequest).await?;
+    let (revision, mut response) = execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await?;
     let mut executed = Vec::new();
     collect_executed(transaction, &mut response, &mut executed);
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);

@@ -35,6 +35,8 @@ use prost::Message;
 pub(super) enum ReadStrategy {
     /// In one request, as a part of a transaction that writes.
     SingleRequest,
+    /// Like `SingleRequest`, in a transaction that may touch any number of keys.
+    LargeRequest,
     Paged,
     /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result.
     SortInGateway,
@@ -224,6 +226,11 @@ fn encode_pairs(kvs: Vec<KeyValue>) -> Bytes {
     RangeResponse { kvs, ..Default::default() }.encode_to_vec().into()
 }
 
+/// The pair in memory of its own, so that its page can be freed.
+fn copy_of(pair: KeyValue) -> KeyValue {
+    KeyValue { key: Bytes::copy_from_slice(&pair.key), value: Bytes::copy_from_slice(&pair.value), ..pair }
+}
+
 fn memory_of(pairs: &[KeyValue]) -> usize {
     pairs.iter().map(|pair| size_of::<KeyValue>() + pair.key.len() + pair.value.len()).sum()
 }
@@ -240,11 +247,13 @@ impl PartialRange {
         if request.count_only {
             return self.add_count(reply, found);
         }
-        self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
+        // If most of the page is the next key, the pairs must not keep it alive: only their own bytes are counted.
+        let keep = if found.next.len() > reply.len() / 2 { copy_of } else { std::convert::identity };
+        self.response.kvs.extend(found.pairs.items().map(|pair| keep(key_value(reply, pair))));
         self.returned += found.count;
         let is_full = self.strategy.limit(request).is_some_and(|limit| self.returned >= limit);
-        self.next_read_key =
-            next_page_key(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
+        self.next_read_key = next_page_key(reply, found)
+            .filter(|_| !is_full && matches!(self.strategy, ReadStrategy::Paged | ReadStrategy::SortInGateway));
         self.response.more = found.more && self.next_read_key.is_none();
         if !needs_count(request) {
             self.response.count = self.returned.cast_signed();
@@ -284,6 +293,11 @@ impl PartialRange {
         Ok(())
     }
 
+    /// Whether the response needs more pages, not only a count.
+    pub fn is_long(&self) -> bool {
+        self.next_read_key.is_some()
+    }
+
     /// Reads the remaining pages into memory.
     pub async fn read_remaining(
         mut self,
@@ -316,10 +330,7 @@ impl PartialRange {
             sort(order(request), pairs);
         }
         pairs.truncate(limit);
-        // The copies release the pages.
-        for pair in pairs {
-            (pair.key, pair.value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
-        }
+        *pairs = pairs.drain(..).map(copy_of).collect();
         true
     }
 
@@ -345,7 +356,7 @@ impl PartialRange {
         let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
         if self.is_complete() {
             call.reply(&RangeResponse { header, ..self.finish(request) });
-        } else if self.next_read_key.is_some() && order(request) == Order::default() {
+        } else if self.is_long() && order(request) == Order::default() {
             Box::pin(self.reply_in_parts(call, request, snapshot, header)).await?;
         } else {
             call.reply(&RangeResponse { header, ..Box::pin(self.read_remaining(call, request, snapshot)).await? });

@@ -25,7 +25,8 @@ use std::collections::BTreeSet;
 /// Validates a transaction. Returns whether it might both put and delete the same key. etcd accepts such an overlap in
 /// some cases. `list_max` is the maximum number of compares, and of operations in each branch.
 pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, Error> {
-    let count = 1 + check_operations(transaction, list_max)?;
+    // The transaction itself counts, and so does the permission that a large one needs.
+    let count = 2 + check_operations(transaction, list_max)?;
     // The next check compares each put with each deletion, so limit the number of operations first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
@@ -130,9 +131,16 @@ pub(super) fn encode(
     if has_overlap {
         Operation::AllowRewrites.encode(&mut request);
     }
+    let is_large = strategy == ReadStrategy::LargeRequest;
+    if is_large {
+        Operation::AllowLarge.encode(&mut request);
+    }
     encode_transaction(transaction, strategy, compacted, &mut request);
-    let mode =
-        if has_writes(transaction) { ExecutionMode::Write } else { ranges::read_mode(is_serializable(transaction)) };
+    let mode = if is_large || has_writes(transaction) {
+        ExecutionMode::Write
+    } else {
+        ranges::read_mode(is_serializable(transaction))
+    };
     (mode, request.into())
 }
 

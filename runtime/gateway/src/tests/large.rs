@@ -107,3 +107,16 @@ fn a_deletion_whose_results_do_not_fit_into_memory_does_not_look_refused() {
     assert!(code == Code::Unavailable && text.starts_with("the request was executed, but"), "{text}");
     assert!(world.store.is_empty());
 }
+
+#[test]
+fn long_ranges_wait_for_memory_instead_of_holding_pages() {
+    let mut world = world_with(8, MIB);
+    world.reconnect_with(Limits { request_memory_max: MIB, ..Limits::default() });
+    let mut calls = [(); 6].map(|()| world.open("/etcdserverpb.KV/Range", &[]));
+    calls.iter_mut().for_each(|call| call.send(&all_keys()));
+    world.run();
+    assert!(world.gateway.memory() < 4 * MIB, "{}", world.gateway.memory());
+    for call in &mut calls {
+        assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), 8);
+    }
+}

@@ -148,15 +148,15 @@ fn invalid_transactions_have_the_errors_of_etcd() {
     assert_eq!(execute(&mut world, &many(129)), too_many);
     let nested_too_many = on_success(vec![op(Request::RequestTxn(many(128)))]);
     assert_eq!(execute(&mut world, &nested_too_many), too_many);
-    // Each list is within its limit, but the total number of operations is limited too. With 42 operations in the last
+    // Each list is within its limit, but the total number of operations is limited too. With 41 operations in the last
     // list, the total is exactly at the limit.
     world.reconnect_with(crate::Limits { transaction_operations_max: 1000, ..Default::default() });
     let lists = |full_lists: usize, last_length: usize| {
         let list = |number, length| nested((0..length).map(|key| put(&format!("{number}/{key}"))).collect(), vec![]);
         on_success((0..full_lists).map(|number| list(number, 100)).chain([list(full_lists, last_length)]).collect())
     };
-    assert_eq!(execute(&mut world, &lists(324, 43)), too_many);
-    assert!(execute(&mut world, &lists(324, 42)).is_ok());
+    assert_eq!(execute(&mut world, &lists(324, 42)), too_many);
+    assert!(execute(&mut world, &lists(324, 41)).is_ok());
     let no_key = failure(Code::InvalidArgument, "etcdserver: key is not provided");
     assert_eq!(execute(&mut world, &on_success(vec![get("")])), no_key);
     assert_eq!(execute(&mut world, &on_success(vec![delete("", "b")])), no_key);

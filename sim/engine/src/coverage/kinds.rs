@@ -72,7 +72,7 @@ kinds! {
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
-        AllowRewrites Alarm
+        AllowRewrites AllowLarge Alarm
     };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };

@@ -74,6 +74,7 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("reply_bytes", 64..=160, Cost::ShortReplies),
     limit("range_keys", 1..=3, Cost::ShortReplies),
     limit("request_keys", 2..=3, Cost::ShortReplies),
+    limit("deletion_bytes", 64..=200, Cost::ShortReplies),
     limit("key_passes", 0..=0, Cost::ShortReplies),
     limit("expired_keys", 1..=1, Cost::ShortReplies),
     limit("gateway_unread_bytes_max", 1..=256, Cost::Nothing),

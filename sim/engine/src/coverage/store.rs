@@ -91,6 +91,7 @@ impl Coverage {
             | Operation::Revoke { lease: _ }
             | Operation::Compact { revision: _ }
             | Operation::RaiseRevision { revision: _ }
+            | Operation::AllowLarge
             | Operation::AllowRewrites => {}
         }
     }

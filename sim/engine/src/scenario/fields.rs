@@ -260,6 +260,7 @@ record! { Cluster {
     "reply_bytes" => store_limits.reply_bytes;
     "range_keys" => store_limits.range_keys;
     "request_keys" => store_limits.request_keys;
+    "deletion_bytes" => store_limits.deletion_bytes;
     "key_passes" => store_limits.key_passes;
     "expired_keys" => store_limits.expired_keys;
     "scanned_changes" => store_limits.scanned_changes;

@@ -87,6 +87,7 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         | Operation::Revoke { .. }
         | Operation::Compact { .. }
         | Operation::RaiseRevision { .. }
+        | Operation::AllowLarge
         | Operation::AllowRewrites => kind == AlarmKind::Corrupt,
         Operation::Range(_)
         | Operation::ShowLease { .. }

@@ -15,6 +15,9 @@ const DONE: u8 = 11;
 /// The encoded outcome of an operation.
 pub(super) type Outcome = Result<Vec<u8>, ExecutionError>;
 
+/// The size of a deletion event in bytes, without its key.
+const DELETION_BYTES: usize = 53;
+
 /// The execution of one request. It works on a copy of the state.
 pub(super) struct Execution<'a> {
     pub model: &'a StoreModel,
@@ -25,6 +28,9 @@ pub(super) struct Execution<'a> {
     pub first_lease_id: Option<u64>,
     operation_count: u32,
     may_rewrite: bool,
+    /// Set by `AllowLarge`: the additional keys that the request may visit.
+    large_visits: Option<usize>,
+    deletion_bytes: usize,
     pub has_counted: bool,
     reply_bytes: usize,
     visited_keys: usize,
@@ -40,6 +46,8 @@ impl<'a> Execution<'a> {
             first_lease_id: None,
             operation_count: 0,
             may_rewrite: false,
+            large_visits: None,
+            deletion_bytes: 0,
             has_counted: false,
             reply_bytes: 0,
             visited_keys: 0,
@@ -104,6 +112,9 @@ impl<'a> Execution<'a> {
             Operation::Compact { revision } => self.state.oldest = revision,
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
             Operation::AllowRewrites => self.may_rewrite = true,
+            Operation::AllowLarge => {
+                _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
+            }
             Operation::Alarm { alarm, is_active: true } => _ = self.state.alarms.insert(alarm),
             Operation::Alarm { alarm, is_active: false } => _ = self.state.alarms.remove(&alarm),
         }
@@ -118,9 +129,15 @@ impl<'a> Execution<'a> {
 
     /// Counts one visited key against the limit of the request.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        let limits = self.model.limits;
-        let visits_max = limits.request_keys + limits.key_passes * self.before.entries.0.len();
-        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach("key_passes"))
+        let visits_max = self.model.limits.request_keys + self.large_visits.unwrap_or(0);
+        let name = if self.large_visits.is_some() { "key_passes" } else { "request_keys" };
+        spend(&mut self.visited_keys, 1, visits_max).ok_or_else(|| self.model.reach(name))
+    }
+
+    /// Fails if deletions with this many bytes of events exceed the limit.
+    fn check_deletion_bytes(&self, bytes: usize) -> Result<(), ExecutionError> {
+        let is_too_large = self.large_visits.is_none() && bytes > self.model.limits.deletion_bytes;
+        if is_too_large { Err(self.model.reach("deletion_bytes")) } else { Ok(()) }
     }
 
     fn spend_reply_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
@@ -171,6 +188,10 @@ impl<'a> Execution<'a> {
             && lease != LeaseId::NONE
         {
             self.lease(lease)?;
+            let keys = || self.state.entries.attached_to(lease).map(|entry| &entry.key[..]);
+            if keys().all(|attached| attached != key) {
+                self.check_deletion_bytes(keys().chain([key]).map(|key| DELETION_BYTES + key.len()).sum())?;
+            }
         }
         self.check_no_rewrite(key)?;
         let revision = self.before.revision.next();
@@ -192,6 +213,8 @@ impl<'a> Execution<'a> {
         for entry in deleted {
             self.check_no_rewrite(&entry.key)?;
             self.visit()?;
+            self.deletion_bytes += DELETION_BYTES + entry.key.len();
+            self.check_deletion_bytes(self.deletion_bytes)?;
         }
         let mut pairs = Vec::new();
         for entry in deleted {

@@ -52,6 +52,7 @@ impl RandomRequests<'_> {
             0..3 => self.exclusive_operation(),
             3..6 => self.operations(1, 0, false),
             6 => [encode_list(&[Operation::AllowRewrites]), self.operations(2, 0, true)].concat(),
+            7 => [encode_list(&[Operation::AllowLarge]), self.operations(1, 0, true)].concat(),
             _ => self.operations(1, 0, true),
         }
     }

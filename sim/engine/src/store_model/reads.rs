@@ -70,9 +70,8 @@ impl Execution<'_> {
     /// request gets a partial page, and a write request that contains the range fails.
     fn page(&mut self, visited: &[VisitedKey], limit: usize, part: Part) -> Outcome {
         let limits = self.model.limits;
-        let (name, page_keys) =
+        let (name, keys_max) =
             if part == Part::Count { ("request_keys", limits.request_keys) } else { ("range_keys", limits.range_keys) };
-        let keys_max = if self.is_read() { page_keys } else { usize::MAX };
         let (mut count, mut pairs) = (0, Vec::new());
         for (position, (key, entry)) in visited.iter().enumerate() {
             if entry.is_some() && count == limit {
@@ -94,14 +93,8 @@ impl Execution<'_> {
     }
 
     fn sorted(&mut self, visited: &[VisitedKey], limit: usize, part: Part, order: Order) -> Outcome {
-        let mut found: Vec<&Entry> = Vec::new();
-        for (_, entry) in visited {
-            self.visit()?;
-            if self.is_read() && found.len() == self.model.limits.request_keys {
-                return Err(self.model.reach("request_keys"));
-            }
-            found.extend(entry.as_deref());
-        }
+        visited.iter().try_for_each(|_| self.visit())?;
+        let mut found: Vec<&Entry> = visited.iter().filter_map(|(_, entry)| entry.as_deref()).collect();
         found.sort_by(|one, other| {
             let ordering = match order.by {
                 SortBy::Key => one.key.cmp(&other.key),

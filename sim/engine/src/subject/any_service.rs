@@ -150,6 +150,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.execution_time(log_time, requests))
         }
 
+        fn query_cost(&self, request: &[u8]) -> usize {
+            delegate!(self, service => service.query_cost(request))
+        }
+
         fn has_garbage(&self) -> bool {
             delegate!(self, service => service.has_garbage())
         }

@@ -1,0 +1,70 @@
+//! Tracks the batches that take long to execute, so that the replica can excuse the silence
+//! of the members. Before a batch is executed here, only an estimate is known. Afterwards the measured time
+//! replaces it, because the estimate may be far too high.
+
+use super::Node;
+use crate::{
+    batch::Command,
+    ids::Index,
+    service::Service,
+    time::{Span, Time},
+};
+use alloc::collections::VecDeque;
+
+/// Other members may execute a batch after this one, and more slowly. They get this multiple of the measured time.
+const GRACE_FACTOR: u64 = 3;
+
+#[derive(Clone, Debug)]
+pub(super) struct LongBatches {
+    /// The execution time of the entries up to this index has been estimated.
+    estimated: Index,
+    /// The long batches that were not executed when the node last looked, with their estimates.
+    pending: VecDeque<(Index, Span)>,
+    /// Until when other members may be executing the batches that this node has finished.
+    grace_until: Time,
+}
+
+impl LongBatches {
+    pub fn above(estimated: Index) -> Self {
+        Self { estimated, pending: VecDeque::new(), grace_until: Time::ZERO }
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// Estimates the execution time of the new entries of the log.
+    #[inline]
+    pub(super) fn estimate_execution(&mut self) {
+        let (log, batches) = (self.replica.log(), &mut self.long_batches);
+        let count = batches.pending.len();
+        for index in (batches.estimated.max(self.applied).next().0..=log.last().0).map(Index) {
+            let Some((_, batch)) = &log.at(index).accepted else { continue };
+            let requests = &mut batch.commands().filter_map(Command::payload);
+            let time = batch.stamp().map(|stamp| self.machine.service().execution_time(stamp.time, requests));
+            batches.pending.extend(time.filter(|time| *time > self.config.options.heartbeat).map(|time| (index, time)));
+        }
+        batches.estimated = log.last();
+        if batches.pending.len() > count {
+            self.update_pause(self.now);
+        }
+    }
+
+    /// Called first in a step whose time is `now`. An execution is measured as the longest time between two steps up
+    /// to the next [`Input::Wake`](crate::Input::Wake), for which the driver reads its clock.
+    #[inline]
+    pub(super) fn measure_execution(&mut self, now: Time, is_wake: bool) {
+        let batches = &mut self.long_batches;
+        if batches.pending.front().is_some_and(|(index, _)| *index <= self.applied) {
+            batches.grace_until = batches.grace_until.max(now + now.since(self.now).times(GRACE_FACTOR));
+            if is_wake {
+                batches.pending.retain(|(index, _)| *index > self.applied);
+                self.update_pause(now);
+            }
+        }
+    }
+
+    fn update_pause(&mut self, now: Time) {
+        let LongBatches { pending, grace_until, .. } = &self.long_batches;
+        let estimate = pending.iter().fold(0_u64, |sum, (_, time)| sum.saturating_add(time.0));
+        self.replica.expect_pause(now, Span(estimate).max(grace_until.since(now)));
+    }
+}
