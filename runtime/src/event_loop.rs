@@ -245,8 +245,7 @@ impl<S: Service> EventLoop<S> {
             inputs.push_back(Input::Shutdown);
         }
         if workers_need_diagnostics {
-            self.clients.publish_metrics();
-            self.workers.send_diagnostics(&self.diagnostics(now));
+            self.workers.send_diagnostics(&self.clients, &self.diagnostics(now));
         }
         self.publish_status(now);
     }

@@ -186,7 +186,7 @@ impl Clients {
     }
 
     /// Updates this client side's part of the metrics.
-    pub(crate) fn publish_metrics(&self) {
+    fn publish_metrics(&self) {
         self.router.publish(&self.gateway, self.tls_status().map_or(0, |tls| tls.reload_failures));
     }
 
@@ -329,8 +329,8 @@ impl Clients {
     }
 }
 
-/// Adds an input for the node. A `FlowControl` goes before all queued requests, so that the node stops answering them at
-/// once. It goes after earlier `FlowControl` inputs, to keep those in order.
+/// Adds an input for the node. A `FlowControl` goes before all queued requests, so that the node stops answering them
+/// at once. It goes after earlier `FlowControl` inputs, to keep those in order.
 fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     let is_flow_control = |input: &Input| matches!(input, Input::FlowControl { .. });
     if is_flow_control(&input) {

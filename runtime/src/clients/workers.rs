@@ -11,8 +11,8 @@
 //! the node was opening.
 //!
 //! *Backpressure.* A worker reads nothing while its mailbox is full of inputs. The event loop waits while a worker has
-//! not sent a large amount of responses, so that it learns of slow clients as early as it would without workers. Neither
-//! wait can block the other: a worker always takes its responses.
+//! not sent a large amount of responses, so that it learns of slow clients as early as it would without workers.
+//! Neither wait can block the other: a worker always takes its responses.
 
 use super::{Clients, connection::Accepted};
 use crate::{
@@ -199,7 +199,10 @@ impl Workers {
         needs_diagnostics
     }
 
-    pub(crate) fn send_diagnostics(&mut self, diagnostics: &Diagnostics) {
+    /// Answers the workers that wait for diagnostics. Their pages include the metrics of `local`, the event loop's own
+    /// client side.
+    pub(crate) fn send_diagnostics(&mut self, local: &Clients, diagnostics: &Diagnostics) {
+        local.publish_metrics();
         for handle in &mut self.handles {
             if mem::take(&mut lock(&handle.link.mailbox).needs_diagnostics) {
                 handle.orders.push(Order::Diagnostics(Box::new(diagnostics.clone())));
