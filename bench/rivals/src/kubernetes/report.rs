@@ -1,4 +1,4 @@
-//! What is recorded during a run, and the table of the results.
+//! The measurements of a run, and the table of the results.
 
 use super::checker::{API_SERVERS, Checker, Faults};
 use crate::{load::latency_histogram, report::format_rounded};
@@ -94,7 +94,7 @@ impl Stats {
         self.writes.record(latency);
     }
 
-    /// Records a get. `before` is what was in progress when it was sent.
+    /// Records a get. `before` names the heavy calls that were in progress when the get was sent.
     pub fn record_get(&mut self, before: InProgress, latency: Duration) {
         self.gets.record(latency);
         if before.list || self.in_progress.list {
