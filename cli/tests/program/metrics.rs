@@ -73,6 +73,11 @@ fn metrics_are_well_formed_and_change_with_load() {
     let (code, page) = get(address, "/metrics");
     assert_eq!(code, 200);
     let before = parse_metrics(&page);
+    for (name, (kind, samples)) in &before {
+        // Series with the names of etcd may need a peer or a gRPC call. `manual_lists_all_metrics` checks them.
+        let is_of_etcd = name.starts_with("etcd_") || name.starts_with("grpc_");
+        assert!(!samples.is_empty() || kind == "counter" || is_of_etcd, "{name} has no samples");
+    }
     // Sends requests over HTTP and over the native protocol.
     for value in 0..5 {
         assert_eq!(get(address, &format!("/request/update/A/{value}")).0, 200);
