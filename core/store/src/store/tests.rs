@@ -455,7 +455,11 @@ fn large_requests_attach_any_amount_of_keys_to_a_lease_and_their_deletions_come_
         let fits = usize::from(key[0]) < WorkLimits::DEFAULT.deletion_bytes / 100_053;
         assert_eq!(show(&harness.run(&[Operation::Put(put)])), if fits { "ok" } else { TOO_LARGE });
         assert!(!show(&harness.run(&[Operation::AllowLarge, Operation::Put(put)])).contains("refused"));
+        assert_eq!(show(&harness.run(&[Operation::Put(put)])), "ok", "the key is already attached");
     }
+    let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
+    assert_eq!(show(&harness.run(&[delete_all])), TOO_LARGE);
+    assert_eq!(harness.store.len(), 200);
     assert_eq!(show(&harness.run(&[Operation::Revoke { lease: LeaseId(1) }])), "done");
     let (watch, revision) = (Watch::new(Keys::ALL).to_bytes(), harness.store.revision());
     let (mut cursor, mut fragments) = (EventCursor::from(revision), Vec::new());
