@@ -6,7 +6,7 @@
 use crate::{
     browsers::{self, AllowedHosts},
     error::{self, Code, Error},
-    json::{self, Method},
+    json::{self, Encoder, Method},
     transport::{Event, ReplyPart},
 };
 use bytes::Bytes;
@@ -21,9 +21,6 @@ use std::collections::VecDeque;
 /// Largest body of a request at the monitoring address. No request there needs a body. A small body is accepted anyway,
 /// so that a client that calls this address by mistake can be told the right one.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
-/// Largest message that is translated to JSON at once. Translating takes much longer than sending, and blocks all
-/// other clients.
-const REPLY_MAX: usize = 16 << 20;
 
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
 pub(crate) const HEADER_COUNT_MAX: usize = 100;
@@ -53,8 +50,8 @@ pub(crate) struct Exchange {
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
-    /// Whether the repeated field of a long message has begun.
-    has_items: bool,
+    /// The state of a message that arrives in parts.
+    encoder: Encoder,
 }
 
 impl Exchange {
@@ -127,25 +124,21 @@ impl Exchange {
     pub fn send(&mut self, part: ReplyPart) {
         let Some((method, reply)) = &mut self.call else { return };
         let length = part.len();
-        let to_json = |message| {
-            let mut text = Vec::new();
-            method.encode(message, &mut text);
-            text
-        };
-        // Each part of a long message becomes an object, and the objects are spliced into one.
-        let text = match part {
+        let mut text = Vec::new();
+        match part {
             ReplyPart::Whole(message) if !method.is_server_streaming => return *reply = message,
             // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
-            ReplyPart::Whole(message) => [b"{\"result\":", &to_json(message)[..], b"}\n"].concat(),
-            ReplyPart::Head(head, _) => to_json(head).strip_suffix(b"}").expect("it is an object").to_vec(),
-            ReplyPart::Items(items) => {
-                let text = to_json(items);
-                let first_item = text.iter().position(|byte| *byte == b'[').expect("the field is an array") + 1;
-                let start = if std::mem::replace(&mut self.has_items, true) { first_item } else { "{".len() };
-                [b",", &text[start..text.len() - "]}".len()]].concat()
+            ReplyPart::Whole(message) => {
+                text.extend(b"{\"result\":");
+                method.encode(message, &mut text);
+                text.extend(b"}\n");
             }
-            ReplyPart::Tail(tail) => [b"],", &to_json(tail)["{".len()..]].concat(),
-        };
+            ReplyPart::First(part, total) => {
+                self.encoder = method.begin(total, &mut text);
+                self.encoder.encode(part, &mut text);
+            }
+            ReplyPart::Next(part) => self.encoder.encode(part, &mut text),
+        }
         self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
         self.parts.push_back((text.into(), length));
     }
@@ -153,13 +146,6 @@ impl Exchange {
     /// Ends the response with the result of the call.
     pub fn finish(&mut self, result: Result<(), Error>) {
         let Some((method, reply)) = self.call.take() else { return };
-        let result = match result {
-            Ok(()) if reply.len() <= REPLY_MAX => Ok(()),
-            Ok(()) if method.path.ends_with("/Range") => Err(Error::reply_too_long(REPLY_MAX)),
-            // The call may have written.
-            Ok(()) => Err(Error::results_lost(&Error::reply_too_long(REPLY_MAX))),
-            result => result,
-        };
         match result {
             Ok(()) if method.is_server_streaming || self.has_queued_head => {
                 self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));

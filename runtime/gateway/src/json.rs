@@ -9,11 +9,15 @@ use crate::{
     error::{self, Code, Error},
     messages::DEFINITIONS,
 };
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use http::Uri;
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{WireType, decode_key, decode_varint},
+};
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
+    DescriptorPool, DeserializeOptions, DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor,
+    SerializeOptions,
 };
 use serde_json::{Deserializer, Serializer};
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -93,9 +97,117 @@ impl Method {
 
     /// Appends a reply as JSON.
     pub fn encode(&self, reply: Bytes, text: &mut Vec<u8>) {
-        let reply = DynamicMessage::decode(self.reply.clone(), reply).expect("this member encoded the reply");
-        reply
-            .serialize_with_options(&mut Serializer::new(text), &SERIALIZE_OPTIONS)
-            .expect("writing to a vector cannot fail");
+        encode(&self.reply, reply, text);
+    }
+
+    /// Begins a reply of `length` bytes that arrives in parts.
+    pub fn begin(&self, length: usize, text: &mut Vec<u8>) -> Encoder {
+        text.push(b'{');
+        Encoder { open: vec![OpenMessage { descriptor: self.reply.clone(), bytes_left: length, last_field: None }] }
+    }
+}
+
+const OWN_REPLY: &str = "this member encoded the reply";
+
+fn encode(descriptor: &MessageDescriptor, message: Bytes, text: &mut Vec<u8>) {
+    DynamicMessage::decode(descriptor.clone(), message)
+        .expect(OWN_REPLY)
+        .serialize_with_options(&mut Serializer::new(text), &SERIALIZE_OPTIONS)
+        .expect("writing to a vector cannot fail");
+}
+
+/// Translates a message to JSON [part by part](crate::transport::ReplyPart).
+#[derive(Default)]
+pub(crate) struct Encoder {
+    /// The messages that have begun and not ended, outermost first.
+    open: Vec<OpenMessage>,
+}
+
+struct OpenMessage {
+    descriptor: MessageDescriptor,
+    bytes_left: usize,
+    last_field: Option<FieldDescriptor>,
+}
+
+impl Encoder {
+    pub fn encode(&mut self, mut part: Bytes, text: &mut Vec<u8>) {
+        let mut object = Vec::new();
+        while let Some(message) = self.open.last_mut() {
+            if message.bytes_left == 0 {
+                message.end_field(text);
+                text.push(b'}');
+                self.open.pop();
+                continue;
+            }
+            if part.is_empty() {
+                return;
+            }
+            // The messages of etcd have no numbers of fixed size, so a varint follows every key.
+            let mut rest = &part[..];
+            let (tag, wire_type) = decode_key(&mut rest).expect(OWN_REPLY);
+            let number = decode_varint(&mut rest).expect(OWN_REPLY);
+            let length = if wire_type == WireType::LengthDelimited { number as usize } else { 0 };
+            let (prefix, field) = (part.len() - rest.len(), message.descriptor.get_field(tag).expect(OWN_REPLY));
+            message.bytes_left -= prefix + length;
+            message.begin_value(&field, text);
+            if prefix + length > part.len() {
+                part.advance(prefix);
+                text.push(b'{');
+                let descriptor = field.kind().as_message().expect("only a message is split").clone();
+                self.open.push(OpenMessage { descriptor, bytes_left: length, last_field: None });
+            } else {
+                // The value is cut out of an object that has only this field.
+                object.clear();
+                encode(&message.descriptor, part.split_to(prefix + length), &mut object);
+                let brackets = usize::from(field.is_list());
+                text.extend(&object["{\"\":".len() + field.name().len() + brackets..object.len() - brackets - 1]);
+            }
+        }
+    }
+}
+
+impl OpenMessage {
+    /// Appends what comes before a value of `field`.
+    fn begin_value(&mut self, field: &FieldDescriptor, text: &mut Vec<u8>) {
+        if self.last_field.as_ref().is_some_and(|last| last.number() == field.number()) {
+            return text.push(b',');
+        }
+        self.end_field(text);
+        let comma = if self.last_field.replace(field.clone()).is_some() { "," } else { "" };
+        text.extend(format!("{comma}\"{}\":{}", field.name(), if field.is_list() { "[" } else { "" }).bytes());
+    }
+
+    fn end_field(&self, text: &mut Vec<u8>) {
+        if self.last_field.as_ref().is_some_and(FieldDescriptor::is_list) {
+            text.push(b']');
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::{
+        etcdserverpb::{RangeResponse, ResponseOp, TxnResponse, response_op::Response},
+        mvccpb::KeyValue,
+    };
+
+    #[test]
+    fn a_message_in_parts_has_the_same_json_as_a_whole_one() {
+        let pair = KeyValue { key: "k".into(), version: 1, ..Default::default() };
+        let range = Response::ResponseRange(RangeResponse { kvs: vec![pair; 2], count: 2, ..Default::default() });
+        let responses = [range, Response::ResponsePut(Default::default())].map(|it| ResponseOp { response: Some(it) });
+        let transaction = TxnResponse { header: None, succeeded: true, responses: responses.to_vec() };
+        let message = Bytes::from(transaction.encode_to_vec());
+        let (method, mut whole) = (&METHODS["/v3/kv/txn"], Vec::new());
+        method.encode(message.clone(), &mut whole);
+        // After `succeeded`, after the lengths of both nested messages, after each pair, and after the range.
+        for end in [2, 4, 6, 13, 20, 22] {
+            let mut text = Vec::new();
+            let mut encoder = method.begin(message.len(), &mut text);
+            encoder.encode(message.slice(..end), &mut text);
+            encoder.encode(message.slice(end..), &mut text);
+            assert_eq!(str::from_utf8(&text), str::from_utf8(&whole), "{end}");
+        }
     }
 }

@@ -9,8 +9,8 @@ use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls_max: usize,
-    /// Maximum bytes of one reply that is built in memory: that of a sorted range, a transaction or a deletion, or one
-    /// revision of a watch. The driver limits the total of all replies: see [`crate::Gateway::memory`].
+    /// Maximum bytes that one reply holds in memory: the keys that it sorts, the list of leases, or one revision of a
+    /// watch. The driver limits the total of all replies: see [`crate::Gateway::memory`].
     pub reply_bytes_max: usize,
     /// Maximum number of compares in a transaction, and of operations in each branch: etcd's `--max-txn-ops`.
     pub transaction_operations_max: usize,

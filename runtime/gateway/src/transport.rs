@@ -73,22 +73,19 @@ pub(crate) enum Event {
     },
 }
 
-/// A message of a reply, or a part of a long one. The parts of a message follow each other: `Head`, `Items`..., `Tail`.
-/// Each part is a valid message of the same type, and together they encode the whole.
+/// A message of a reply, or a part of a long one. The parts of a message follow each other. A part ends between two
+/// fields, which may be those of a nested message, or after the length of a nested message.
 #[derive(Debug)]
 pub(crate) enum ReplyPart {
     Whole(Bytes),
-    /// The fields before the repeated one, and the length in bytes of the whole message.
-    Head(Bytes, usize),
-    /// At least one item of the message's repeated field.
-    Items(Bytes),
-    /// The fields after the repeated one. At least one of them is set.
-    Tail(Bytes),
+    /// The first bytes, and the length of the whole message.
+    First(Bytes, usize),
+    Next(Bytes),
 }
 
 impl ReplyPart {
     pub fn len(&self) -> usize {
-        let (Self::Whole(bytes) | Self::Head(bytes, _) | Self::Items(bytes) | Self::Tail(bytes)) = self;
+        let (Self::Whole(bytes) | Self::First(bytes, _) | Self::Next(bytes)) = self;
         bytes.len()
     }
 }

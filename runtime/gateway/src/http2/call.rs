@@ -216,8 +216,8 @@ impl Stream {
     pub fn queue(&mut self, part: ReplyPart, shared: &mut SharedReplies) {
         let (prefix, message) = match part {
             ReplyPart::Whole(message) => (grpc::prefix(message.len()), message),
-            ReplyPart::Head(head, length) => (grpc::prefix(length), head),
-            ReplyPart::Items(part) | ReplyPart::Tail(part) => return self.unsent_parts.push_back(part),
+            ReplyPart::First(head, length) => (grpc::prefix(length), head),
+            ReplyPart::Next(part) => return self.unsent_parts.push_back(part),
         };
         if message.len() <= COALESCE_MAX {
             self.unsent_parts.push_back(Bytes::from([&prefix, &message[..]].concat()));

@@ -1,50 +1,77 @@
 //! The service `KV`: reads, writes, transactions and compaction.
 
 use super::{
-    OperationResult, key_value, keys, large_writes, only_result,
-    ranges::{self, PartialRange, ReadStrategy},
-    request, results, transactions,
+    OperationResult, key_value, keys, large_writes,
+    long_ranges::Pages,
+    only_result,
+    ranges::{self, PartialRange, ReadStrategy, Snapshot},
+    request, results,
+    transactions::{self, PartialTxn},
 };
 use crate::{
     calls::{Call, LongReply},
     error::{self, Error},
     messages::etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-        RangeRequest, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
+        RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, request_op::Request,
     },
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store::{Operation, Put, PutLease};
+use prost::Message;
 
 /// `etcdctl endpoint health` reads this key, so reads of it are treated as urgent. The key need not exist.
 const HEALTH_KEY: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
-    let (revision, partial, _permit) = begin_range(call, &request).await?;
-    partial.reply(call, &request, revision).await
+    let read = async |strategy| read_first_page(call, &request, strategy).await;
+    let (revision, mut partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
+    let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+    if partial.is_long() {
+        let reply = async move {
+            let pages = Pages::open(call, request, snapshot, Some(partial)).await?;
+            pages.response(call, header).await?.send(call).await
+        };
+        return Box::pin(reply).await;
+    }
+    partial.count_remaining(call, &request, snapshot).await?;
+    call.reply(&RangeResponse { header, ..partial.finish(&request) });
+    Ok(())
 }
 
+/// Sends a message for each page, and a last one with all other fields.
 pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Error> {
     ranges::check(&request)?;
     if !ranges::can_stream(&request) {
         return Err(error::NOT_STREAMED);
     }
-    let (revision, partial, _permit) = begin_range(call, &request).await?;
-    partial.reply_in_chunks(call, &request, revision).await
+    let read = async |strategy| read_first_page(call, &request, strategy).await;
+    let (revision, partial, _permit) = begin_read(call, read, PartialRange::is_long).await?;
+    let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
+    let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
+    let mut pages = Pages::open(call, request, snapshot, Some(partial)).await?;
+    while let Some(kvs) = pages.next(call).await? {
+        if !kvs.is_empty() {
+            reply(RangeResponse { kvs, ..Default::default() });
+            call.wait_for_capacity().await;
+        }
+    }
+    reply(RangeResponse { header, ..pages.totals(call).await? });
+    Ok(())
 }
 
-/// Reads the first page. A long range also needs a permit, and holds no page while it waits for one.
-async fn begin_range(
+/// Reads the first page. A long reply also needs a permit, and holds no page while it waits for one.
+async fn begin_read<T>(
     call: &Call,
-    request: &RangeRequest,
-) -> Result<(Revision, PartialRange, Option<LongReply>), Error> {
+    read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,
+    is_long: impl Fn(&T) -> bool,
+) -> Result<(Revision, T, Option<LongReply>), Error> {
     let mut permit = None;
     loop {
-        let read = async |strategy| read_first_page(call, request, strategy).await;
-        let (revision, partial) = ReadStrategy::with_fallback(read).await?;
-        if !partial.is_long() || permit.get_or_insert_with(|| LongReply::request(call)).is_granted() {
+        let (revision, partial) = ReadStrategy::with_fallback(&read).await?;
+        if !is_long(&partial) || permit.get_or_insert_with(|| LongReply::request(call)).is_granted() {
             return Ok((revision, partial, permit));
         }
         drop(partial);
@@ -90,70 +117,72 @@ pub(super) fn put_operation(request: &PutRequest) -> Operation<'_> {
     })
 }
 
-pub(super) fn put_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<PutResponse, Error> {
+pub(super) fn put_response(
+    header: Option<ResponseHeader>,
+    reply: &Bytes,
+    result: &OperationResult<'_>,
+) -> Result<PutResponse, Error> {
     let OperationResult::Written { previous } = result else { return Err(error::UNEXPECTED_REPLY) };
-    Ok(PutResponse { header: None, prev_kv: previous.map(|pair| key_value(reply, pair)) })
+    Ok(PutResponse { header, prev_kv: previous.map(|pair| key_value(reply, pair)) })
 }
 
-pub async fn put(call: &Call, put: PutRequest) -> Result<PutResponse, Error> {
+pub async fn put(call: &Call, put: PutRequest) -> Result<(), Error> {
     check_put(&put)?;
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(put_operation(&put))).await?;
-    let (revision, response) = match only_result(&reply) {
-        Err(error) if error == error::REQUEST_TOO_LARGE => {
-            match Box::pin(large_writes::single(call, Request::RequestPut(put))).await? {
-                (revision, Some(Response::ResponsePut(response))) => (revision, response),
-                _ => return Err(error::UNEXPECTED_REPLY),
-            }
-        }
-        result => (revision, put_response(&reply, &result?)?),
-    };
-    Ok(PutResponse { header: call.header(revision), ..response })
+    write(call, request(put_operation(&put)), Request::RequestPut(put), put_response).await
 }
 
 pub(super) fn delete_operation(request: &DeleteRangeRequest) -> Operation<'_> {
     Operation::Delete { keys: keys(&request.key, &request.range_end), limit: u32::MAX, previous: request.prev_kv }
 }
 
-pub(super) fn delete_response(reply: &Bytes, result: &OperationResult<'_>) -> Result<DeleteRangeResponse, Error> {
+pub(super) fn delete_response(
+    header: Option<ResponseHeader>,
+    reply: &Bytes,
+    result: &OperationResult<'_>,
+) -> Result<DeleteRangeResponse, Error> {
     let OperationResult::Deleted(deleted) = result else { return Err(error::UNEXPECTED_REPLY) };
     let prev_kvs = deleted.pairs.items().map(|pair| key_value(reply, pair)).collect();
-    Ok(DeleteRangeResponse { header: None, deleted: deleted.count.cast_signed(), prev_kvs })
+    Ok(DeleteRangeResponse { header, deleted: deleted.count.cast_signed(), prev_kvs })
 }
 
-pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<(), Error> {
     if delete.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(delete_operation(&delete))).await?;
-    let (revision, response) = match only_result(&reply) {
-        Err(error) if error == error::REQUEST_TOO_LARGE => {
-            match Box::pin(large_writes::single(call, Request::RequestDeleteRange(delete))).await? {
-                (revision, Some(Response::ResponseDeleteRange(response))) => (revision, response),
-                _ => return Err(error::UNEXPECTED_REPLY),
-            }
-        }
-        result => (revision, delete_response(&reply, &result?)?),
-    };
-    Ok(DeleteRangeResponse { header: call.header(revision), ..response })
+    write(call, request(delete_operation(&delete)), Request::RequestDeleteRange(delete), delete_response).await
 }
 
-pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
+/// Executes one put or deletion, and replies. `payload` is the store's form of `request`.
+async fn write<R: Message>(
+    call: &Call,
+    payload: Bytes,
+    request: Request,
+    response: impl FnOnce(Option<ResponseHeader>, &Bytes, &OperationResult<'_>) -> Result<R, Error>,
+) -> Result<(), Error> {
+    let (revision, reply) = call.execute(ExecutionMode::Write, payload).await?;
+    match only_result(&reply) {
+        Err(error) if error == error::REQUEST_TOO_LARGE => return Box::pin(large_writes::single(call, request)).await,
+        result => call.reply(&response(call.header(revision), &reply, &result?)?),
+    }
+    Ok(())
+}
+
+pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<(), Error> {
     let has_overlap = transactions::check(&transaction, call.limits().transaction_operations_max)?;
     let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
     let result = if transactions::has_writes(&transaction) {
-        execute(ReadStrategy::SingleRequest).await
+        execute(ReadStrategy::SingleRequest).await.map(|(revision, partial)| (revision, partial, None))
     } else {
-        ReadStrategy::with_fallback(execute).await
+        begin_read(call, execute, PartialTxn::is_long).await
     };
-    let (revision, mut response) = match result {
+    match result {
+        Ok((revision, partial, _permit)) => partial.reply(call, revision).await,
         // The refused transaction has changed nothing.
         Err(error) if error == error::REQUEST_TOO_LARGE => {
-            Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await?
+            Box::pin(large_writes::transaction(call, &transaction, has_overlap)).await
         }
-        result => result?,
-    };
-    transactions::add_headers(&mut response, revision);
-    Ok(TxnResponse { header: call.header(revision), ..response })
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the revision after the transaction, and the response without headers.
@@ -162,12 +191,10 @@ pub(super) async fn execute_transaction(
     transaction: &TxnRequest,
     has_overlap: bool,
     strategy: ReadStrategy,
-) -> Result<(Revision, TxnResponse), Error> {
+) -> Result<(Revision, PartialTxn), Error> {
     let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
     let (revision, reply) = call.execute(mode, payload).await?;
-    let mut partial = transactions::decode_result(transaction, strategy, &reply, only_result(&reply)?)?;
-    partial.read_remaining(call, revision).await?;
-    Ok((revision, partial.response))
+    Ok((revision, transactions::decode_result(transaction, strategy, revision, &reply)?))
 }
 
 /// The revision of the last compaction. Before the first one, it is -1, as in etcd.

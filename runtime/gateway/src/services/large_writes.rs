@@ -9,43 +9,62 @@
 
 use super::{
     kv::execute_transaction,
-    ranges::{self, ReadStrategy, Snapshot},
+    ranges::{ReadStrategy, Snapshot},
+    transactions::{self, PartialTxn, Unread},
 };
 use crate::{
-    calls::Call,
-    error::Error,
+    calls::{Call, LongReply},
+    error::{self, Error},
     messages::etcdserverpb::{
         RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
 };
-use bytes::Bytes;
 use iosdb_core::Revision;
 
-/// Executes one put or deletion. Returns the revision after it, and the response without a header.
-pub(super) async fn single(call: &Call, request: Request) -> Result<(Revision, Option<Response>), Error> {
-    let success = vec![RequestOp { request: Some(request) }];
-    let (revision, mut response) = transaction(call, &TxnRequest { success, ..Default::default() }, false).await?;
-    Ok((revision, response.responses.pop().and_then(|operation| operation.response)))
+/// Executes one put or deletion, and replies.
+pub(super) async fn single(call: &Call, request: Request) -> Result<(), Error> {
+    let transaction = TxnRequest { success: vec![RequestOp { request: Some(request) }], ..Default::default() };
+    let (revision, mut partial, _permit) = execute(call, &transaction, false).await?;
+    let mut response = partial.response.responses.pop().and_then(|operation| operation.response);
+    match &mut response {
+        Some(Response::ResponsePut(put)) => put.header = call.header(revision),
+        Some(Response::ResponseDeleteRange(delete)) => delete.header = call.header(revision),
+        _ => {}
+    }
+    let (response, unread) = (response.ok_or(error::UNEXPECTED_REPLY)?, partial.unread.pop_front());
+    let reply = async { transactions::long_operation(call, response, unread.unzip().1).await?.send(call).await };
+    reply.await.map_err(|error| Error::results_lost(&error))
 }
 
-/// Returns the revision after the transaction, and the response without headers.
-pub(super) async fn transaction(
+/// Executes a transaction, and replies.
+pub(super) async fn transaction(call: &Call, transaction: &TxnRequest, has_overlap: bool) -> Result<(), Error> {
+    let (revision, partial, _permit) = execute(call, transaction, has_overlap).await?;
+    partial.reply(call, revision).await.map_err(|error| Error::results_lost(&error))
+}
+
+/// Returns the revision after the transaction, the response without headers, and the permit for its pairs.
+async fn execute(
     call: &Call,
     transaction: &TxnRequest,
     has_overlap: bool,
-) -> Result<(Revision, TxnResponse), Error> {
+) -> Result<(Revision, PartialTxn, Option<LongReply>), Error> {
     let mut write = transaction.clone();
     remove_reads(&mut write);
-    let (revision, mut response) = execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await?;
+    // The wait comes before the write, so that a call that waits in vain has changed nothing.
+    let mut permit = (write != *transaction).then(|| LongReply::request(call));
+    if let Some(permit) = &mut permit {
+        permit.wait(call).await?;
+    }
+    let (revision, mut partial) = execute_transaction(call, &write, has_overlap, ReadStrategy::LargeRequest).await?;
     let mut executed = Vec::new();
-    collect_executed(transaction, &mut response, &mut executed);
+    collect_executed(transaction, &partial.response, &mut executed);
     let has_changes = executed.iter().any(|(_, response)| changes_of(response) > 0);
     let mut snapshot = Snapshot::at(Revision(revision.0 - u64::from(has_changes)));
-    for (request, response) in executed {
-        read_results(call, request, response, snapshot).await.map_err(|error| Error::results_lost(&error))?;
+    for (position, (request, response)) in executed.into_iter().enumerate() {
+        partial.unread.extend(removed_read(request).map(|range| (position, Unread { range, snapshot, begun: None })));
         snapshot.changes += changes_of(response);
     }
-    Ok((revision, response))
+    Ok((revision, partial, permit))
 }
 
 fn remove_reads(transaction: &mut TxnRequest) {
@@ -67,12 +86,12 @@ fn remove_reads(transaction: &mut TxnRequest) {
 /// Collects the operations that were executed, in their order, except for nested transactions themselves.
 fn collect_executed<'t>(
     transaction: &'t TxnRequest,
-    response: &'t mut TxnResponse,
-    executed: &mut Vec<(&'t Request, &'t mut Response)>,
+    response: &'t TxnResponse,
+    executed: &mut Vec<(&'t Request, &'t Response)>,
 ) {
     let branch = if response.succeeded { &transaction.success } else { &transaction.failure };
     let requests = branch.iter().filter_map(|operation| operation.request.as_ref());
-    for pair in requests.zip(response.responses.iter_mut().filter_map(|operation| operation.response.as_mut())) {
+    for pair in requests.zip(response.responses.iter().filter_map(|operation| operation.response.as_ref())) {
         match pair {
             (Request::RequestTxn(nested), Response::ResponseTxn(response)) => {
                 collect_executed(nested, response, executed)
@@ -91,28 +110,14 @@ fn changes_of(response: &Response) -> u64 {
     }
 }
 
-/// Adds to `response` what [`remove_reads`] has removed. `snapshot` is the state right before the operation.
-async fn read_results(
-    call: &Call,
-    request: &Request,
-    response: &mut Response,
-    snapshot: Snapshot,
-) -> Result<(), Error> {
-    let previous = async |key: &Bytes, range_end: &Bytes| {
-        let range = RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
-        ranges::read_at(call, &range, snapshot).await.map(|response| response.kvs)
-    };
-    match (request, response) {
-        (Request::RequestRange(range), Response::ResponseRange(response)) => {
-            *response = ranges::read_at(call, range, snapshot).await?;
+/// What [`remove_reads`] removes from an operation, as a read of the state right before that operation.
+fn removed_read(request: &Request) -> Option<RangeRequest> {
+    match request {
+        Request::RequestRange(range) => Some(range.clone()),
+        Request::RequestPut(put) if put.prev_kv => Some(RangeRequest { key: put.key.clone(), ..Default::default() }),
+        Request::RequestDeleteRange(delete) if delete.prev_kv => {
+            Some(RangeRequest { key: delete.key.clone(), range_end: delete.range_end.clone(), ..Default::default() })
         }
-        (Request::RequestPut(put), Response::ResponsePut(response)) if put.prev_kv => {
-            response.prev_kv = previous(&put.key, &Bytes::new()).await?.pop();
-        }
-        (Request::RequestDeleteRange(delete), Response::ResponseDeleteRange(response)) if delete.prev_kv => {
-            response.prev_kvs = previous(&delete.key, &delete.range_end).await?;
-        }
-        _ => {}
+        _ => None,
     }
-    Ok(())
 }

@@ -1,16 +1,24 @@
 //! The service `Lease`.
 
-use super::{OperationResult, decode, only_result, request};
+use super::{
+    OperationResult, decode,
+    long_messages::{Items, LongMessage},
+    long_ranges::Pages,
+    only_result,
+    ranges::Snapshot,
+    request,
+};
 use crate::{
-    calls::Call,
+    calls::{Call, LongReply},
     error::{self, Error},
     messages::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
         LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-        LeaseTimeToLiveResponse,
+        LeaseTimeToLiveResponse, RangeRequest,
     },
 };
-use iosdb_core::{LeaseId, Span, client::ExecutionMode, message::ReadMode};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios accepts such a TTL, but grants at most a hundred years.
@@ -68,37 +76,63 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
 
 /// Reports a lease's remaining TTL. The TTL is measured in log time, which stands still while the cluster is idle. So
 /// this request goes through the log, like a write, to bring log time up to date.
-pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
-    let operation = Operation::ShowLease { lease: lease(query.id), keys: query.keys };
+pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<(), Error> {
+    match show(call, query.id, query.keys).await {
+        Err(error) if error == error::REQUEST_TOO_LARGE => return Box::pin(reply_with_many_keys(call, query.id)).await,
+        result => call.reply(&result?.1),
+    }
+    Ok(())
+}
+
+async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeToLiveResponse), Error> {
+    let operation = Operation::ShowLease { lease: lease(id), keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
-    let not_found =
-        LeaseTimeToLiveResponse { header: call.header(revision), id: query.id, ttl: -1, ..Default::default() };
+    let not_found = LeaseTimeToLiveResponse { header: call.header(revision), id, ttl: -1, ..Default::default() };
     match only_result(&reply) {
         Ok(OperationResult::Lease { ttl, left, keys, .. }) => {
             let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
-            Ok(LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found })
+            Ok((revision, LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found }))
         }
         Ok(_) => Err(error::UNEXPECTED_REPLY),
-        Err(error) if error == error::LEASE_NOT_FOUND => Ok(not_found),
+        Err(error) if error == error::LEASE_NOT_FOUND => Ok((revision, not_found)),
         Err(error) => Err(error),
     }
 }
 
-pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Error> {
-    let (mut leases, mut from) = (Vec::new(), LeaseId::NONE);
-    loop {
+/// The store has only the current keys of a lease. So this searches all keys, which can be read at one revision.
+async fn reply_with_many_keys(call: &Call, id: i64) -> Result<(), Error> {
+    let mut permit = LongReply::request(call);
+    permit.wait(call).await?;
+    let (revision, response) = show(call, id, false).await?;
+    let mut message = LongMessage::new(&response);
+    if response.ttl >= 0 {
+        let all_keys = RangeRequest { range_end: Bytes::from_static(b"\0"), keys_only: true, ..Default::default() };
+        let pages = Pages::open(call, all_keys, Snapshot::at(revision), None).await?;
+        message.add_range(call, pages, Items::KeysOf { tag: 5, lease: lease(id) }).await?;
+    }
+    message.send(call).await
+}
+
+pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<(), Error> {
+    let (mut pages, mut from) = (Vec::new(), LeaseId::NONE);
+    let header = loop {
         let payload = request(Operation::Leases { from });
         let (revision, reply) = call.execute_or_read_locally(ExecutionMode::Read(ReadMode::Leader), payload).await?;
         call.charge_reply(reply.len())?;
         let OperationResult::Leases { leases: found, more } = only_result(&reply)? else {
             return Err(error::UNEXPECTED_REPLY);
         };
+        let mut leases = Vec::new();
         for lease in found.items() {
             leases.push(LeaseStatus { id: lease.0.cast_signed() });
             from = LeaseId(lease.0.saturating_add(1));
         }
+        pages.push(LeaseLeasesResponse { header: None, leases });
         if !more {
-            return Ok(LeaseLeasesResponse { header: call.header(revision), leases });
+            break call.header(revision);
         }
-    }
+    };
+    let mut message = LongMessage::new(&LeaseLeasesResponse { header, leases: Vec::new() });
+    pages.into_iter().for_each(|page| message.add_fields(&page));
+    message.send(call).await
 }

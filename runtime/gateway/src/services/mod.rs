@@ -7,6 +7,8 @@ pub(crate) mod health;
 mod kv;
 mod leases;
 mod locks;
+mod long_messages;
+mod long_ranges;
 mod maintenance;
 mod ranges;
 mod large_writes;
@@ -44,16 +46,16 @@ macro_rules! methods {
 methods! {
     "/etcdserverpb.KV/Range" => long_unary(kv::range),
     "/etcdserverpb.KV/RangeStream" => long_unary(kv::range_stream),
-    "/etcdserverpb.KV/Put" => unary(kv::put),
-    "/etcdserverpb.KV/DeleteRange" => unary(kv::delete),
-    "/etcdserverpb.KV/Txn" => unary(kv::transaction),
+    "/etcdserverpb.KV/Put" => long_unary(kv::put),
+    "/etcdserverpb.KV/DeleteRange" => long_unary(kv::delete),
+    "/etcdserverpb.KV/Txn" => long_unary(kv::transaction),
     "/etcdserverpb.KV/Compact" => unary(kv::compact),
     "/etcdserverpb.Watch/Watch" => stream(watches::watch),
     "/etcdserverpb.Lease/LeaseGrant" => unary(leases::grant),
     "/etcdserverpb.Lease/LeaseRevoke" => unary(leases::revoke),
     "/etcdserverpb.Lease/LeaseKeepAlive" => stream(leases::keep_alive),
-    "/etcdserverpb.Lease/LeaseTimeToLive" => unary(leases::time_to_live),
-    "/etcdserverpb.Lease/LeaseLeases" => unary(leases::list),
+    "/etcdserverpb.Lease/LeaseTimeToLive" => long_unary(leases::time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases" => long_unary(leases::list),
     "/etcdserverpb.Cluster/MemberList" => unary(cluster::members),
     "/etcdserverpb.Cluster/MemberAdd" => unary(cluster::add),
     "/etcdserverpb.Cluster/MemberRemove" => unary(cluster::remove),

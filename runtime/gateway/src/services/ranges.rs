@@ -4,31 +4,26 @@
 //! revision of the first page. The response also has the total number of keys, which may need a separate count
 //! operation.
 //!
-//! A long response in key order is never held in memory. gRPC needs the length of a message first, so the pages are
-//! read twice: once to measure them, and once to send them as fast as the client reads.
-//!
 //! The store can sort only what fits into one reply. So the store sorts ranges whose request has a `limit`, and the
-//! gateway sorts the others. If a range is too large for the store despite its `limit`, the gateway reads the whole
-//! range, and keeps the first keys in the requested order.
+//! gateway sorts the others, and those that are too large for the store despite their `limit`.
+//!
+//! A response with several pages is never held in memory: see [`super::long_ranges`].
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
     calls::Call,
     error::{self, Error},
-    grpc,
     messages::{
         etcdserverpb::{
-            RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
+            RangeRequest, RangeResponse,
             range_request::{SortOrder, SortTarget},
         },
         mvccpb::KeyValue,
     },
-    transport::ReplyPart,
 };
 use bytes::Bytes;
 use iosdb_core::{Revision, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{Codec as _, Found, Operation, Order, Part, Range, SortBy};
-use prost::Message;
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,12 +33,13 @@ pub(super) enum ReadStrategy {
     /// Like `SingleRequest`, in a transaction that may touch any number of keys.
     LargeRequest,
     Paged,
-    /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result.
+    /// In pages, ignoring the request's `limit`. The gateway then sorts and truncates the result. The keys are counted
+    /// in later requests, so that a long key appears only once in the first one.
     SortInGateway,
 }
 
 impl ReadStrategy {
-    /// Calls `read`, and retries with [`ReadStrategy::SortInGateway`] if the store cannot sort a range.
+    /// Calls `read`, and retries with [`ReadStrategy::SortInGateway`] if that is too large for the store.
     pub async fn with_fallback<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
         match read(Self::Paged).await {
             Err(error) if error == error::REQUEST_TOO_LARGE => read(Self::SortInGateway).await,
@@ -58,6 +54,10 @@ impl ReadStrategy {
         // Asking for one extra key shows whether there are more.
         let may_stop_early = self == Self::Paged && order(request) == Order::default();
         Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
+    }
+
+    fn counts_at_once(self, request: &RangeRequest) -> bool {
+        self != Self::SortInGateway && needs_count(request)
     }
 
     fn sorts_in_gateway(self, request: &RangeRequest) -> bool {
@@ -83,7 +83,7 @@ pub(super) fn read_mode(is_serializable: bool) -> ExecutionMode {
 /// Appends the operations for a request: one, or two if the keys also have to be counted.
 pub(super) fn encode_operations(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
     Operation::Range(range(request, strategy, 0)).encode(out);
-    if needs_count(request) {
+    if strategy.counts_at_once(request) {
         Operation::Range(count_range(request)).encode(out);
     }
 }
@@ -106,7 +106,7 @@ fn is_filtered(request: &RangeRequest) -> bool {
 
 /// Whether only the first `limit + 1` keys are sorted. etcd does that if the request has a limit and a sort target
 /// other than the key, but neither a sort order nor a filter.
-fn truncates_before_sort(request: &RangeRequest) -> bool {
+pub(super) fn truncates_before_sort(request: &RangeRequest) -> bool {
     let has_only_target = request.sort_order == SortOrder::None as i32 && request.sort_target() != SortTarget::Key;
     request.limit > 0 && has_only_target && !is_filtered(request)
 }
@@ -140,7 +140,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range
 }
 
 /// As in etcd, an unknown sort order leaves the result in key order.
-fn order(request: &RangeRequest) -> Order {
+pub(super) fn order(request: &RangeRequest) -> Order {
     if SortOrder::try_from(request.sort_order).is_err() {
         return Order::default();
     }
@@ -166,12 +166,19 @@ impl Snapshot {
         Self { revision, changes: 0 }
     }
 
+    /// The state that `request` reads. A range that names its own revision sees no change of its transaction.
+    pub fn of(self, request: &RangeRequest) -> Self {
+        if request.revision > 0 { Self::at(Revision(request.revision.cast_unsigned())) } else { self }
+    }
+
     /// Reads one page. This member has executed the revision, so it needs no other member.
-    async fn read(self, call: &Call, page: Range<'_>) -> Result<Bytes, Error> {
-        // A range that names its own revision sees no change of its transaction.
-        let Self { revision: at, changes } = if page.at == Revision(0) { self } else { Self::at(page.at) };
-        let request = super::request(Operation::Range(Range { at, continuation: Some(changes), ..page }));
-        Ok(call.execute(ExecutionMode::Read(ReadMode::Stale), request).await?.1)
+    pub async fn read(self, call: &Call, ranges: impl IntoIterator<Item = Range<'_>>) -> Result<Bytes, Error> {
+        let mut request = Vec::new();
+        for range in ranges {
+            Operation::Range(Range { at: self.revision, continuation: Some(self.changes), ..range })
+                .encode(&mut request);
+        }
+        Ok(call.execute(ExecutionMode::Read(ReadMode::Stale), request.into()).await?.1)
     }
 }
 
@@ -179,7 +186,7 @@ impl Snapshot {
 #[derive(Clone)]
 pub(super) struct PartialRange {
     response: RangeResponse,
-    strategy: ReadStrategy,
+    pub strategy: ReadStrategy,
     /// The number of keys in all pages so far, including those that were taken out of `response`.
     returned: u64,
     /// The key from which to continue reading.
@@ -197,13 +204,13 @@ pub(super) fn decode_results<'a>(
 ) -> Result<PartialRange, Error> {
     let mut partial = PartialRange::unread(request, strategy);
     partial.add_page(request, reply, &expect_found(results.next())?);
-    if needs_count(request) {
+    if strategy.counts_at_once(request) {
         partial.add_count(reply, &expect_found(results.next())?);
     }
     Ok(partial)
 }
 
-fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
+pub(super) fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
     match result {
         Some(OperationResult::Found(found)) => Ok(found),
         _ => Err(error::UNEXPECTED_REPLY),
@@ -215,28 +222,17 @@ fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
-/// Reads a whole range in `snapshot`.
-pub(super) async fn read_at(call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<RangeResponse, Error> {
-    let read = async |strategy| PartialRange::unread(request, strategy).read_remaining(call, request, snapshot).await;
-    ReadStrategy::with_fallback(read).await
-}
-
-/// The encoding of a response that has only these pairs.
-fn encode_pairs(kvs: Vec<KeyValue>) -> Bytes {
-    RangeResponse { kvs, ..Default::default() }.encode_to_vec().into()
-}
-
 /// The pair in memory of its own, so that its page can be freed.
 fn copy_of(pair: KeyValue) -> KeyValue {
     KeyValue { key: Bytes::copy_from_slice(&pair.key), value: Bytes::copy_from_slice(&pair.value), ..pair }
 }
 
-fn memory_of(pairs: &[KeyValue]) -> usize {
-    pairs.iter().map(|pair| size_of::<KeyValue>() + pair.key.len() + pair.value.len()).sum()
+pub(super) fn memory_of(pair: &KeyValue) -> usize {
+    size_of::<KeyValue>() + pair.key.len() + pair.value.len()
 }
 
 impl PartialRange {
-    fn unread(request: &RangeRequest, strategy: ReadStrategy) -> Self {
+    pub fn unread(request: &RangeRequest, strategy: ReadStrategy) -> Self {
         let first_key = |is_needed: bool| is_needed.then(|| request.key.clone());
         let next_count_key = first_key(request.count_only || needs_count(request));
         let (response, next_read_key) = (RangeResponse::default(), first_key(!request.count_only));
@@ -280,14 +276,31 @@ impl PartialRange {
     async fn read_page(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<bool, Error> {
         let Some(key) = self.next_read_key.take() else { return Ok(false) };
         let rest = RangeRequest { key, ..request.clone() };
-        let reply = snapshot.read(call, range(&rest, self.strategy, self.returned)).await?;
+        let reply = snapshot.of(request).read(call, [range(&rest, self.strategy, self.returned)]).await?;
         self.add_page(request, &reply, &expect_found(Some(only_result(&reply)?))?);
         Ok(true)
     }
 
-    async fn count_remaining(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<(), Error> {
+    /// Takes the pairs that were read, or else reads those of the next page. Returns `None` if there is none.
+    pub async fn next_page(
+        &mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: Snapshot,
+    ) -> Result<Option<Vec<KeyValue>>, Error> {
+        let has_page = !self.response.kvs.is_empty() || self.read_page(call, request, snapshot).await?;
+        Ok(has_page.then(|| std::mem::take(&mut self.response.kvs)))
+    }
+
+    pub async fn count_remaining(
+        &mut self,
+        call: &Call,
+        request: &RangeRequest,
+        snapshot: Snapshot,
+    ) -> Result<(), Error> {
         while let Some(key) = self.next_count_key.take() {
-            let reply = snapshot.read(call, count_range(&RangeRequest { key, ..request.clone() })).await?;
+            let reply =
+                snapshot.of(request).read(call, [count_range(&RangeRequest { key, ..request.clone() })]).await?;
             self.add_count(&reply, &expect_found(Some(only_result(&reply)?))?);
         }
         Ok(())
@@ -298,25 +311,25 @@ impl PartialRange {
         self.next_read_key.is_some()
     }
 
-    /// Reads the remaining pages into memory.
-    pub async fn read_remaining(
-        mut self,
+    /// Reads all pages into memory. Returns their pairs in the order that the client wants.
+    pub async fn read_sorted(
+        &mut self,
         call: &Call,
         request: &RangeRequest,
         snapshot: Snapshot,
-    ) -> Result<RangeResponse, Error> {
+    ) -> Result<Vec<KeyValue>, Error> {
         let (mut charged_pairs, mut charged_bytes) = (0, 0);
         while self.read_page(call, request, snapshot).await? {
             if self.drop_beyond_limit(request) {
                 call.release_memory(charged_bytes);
                 (charged_pairs, charged_bytes) = (0, 0);
             }
-            let bytes = memory_of(&self.response.kvs[charged_pairs..]);
+            let bytes = self.response.kvs[charged_pairs..].iter().map(memory_of).sum::<usize>();
             (charged_pairs, charged_bytes) = (self.response.kvs.len(), charged_bytes + bytes);
             call.charge_reply(bytes)?;
         }
-        self.count_remaining(call, request, snapshot).await?;
-        Ok(self.finish(request))
+        self.arrange(request);
+        Ok(std::mem::take(&mut self.response.kvs))
     }
 
     /// If the gateway holds many more pairs than the limit, keeps only the first ones in the requested order. Returns
@@ -336,6 +349,11 @@ impl PartialRange {
 
     /// The complete response, in the order that the client wants.
     pub fn finish(mut self, request: &RangeRequest) -> RangeResponse {
+        self.arrange(request);
+        self.response
+    }
+
+    fn arrange(&mut self, request: &RangeRequest) {
         if truncates_before_sort(request) {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
@@ -347,92 +365,6 @@ impl PartialRange {
         }
         if request.keys_only {
             self.response.kvs.iter_mut().for_each(|pair| pair.value.clear());
-        }
-        self.response
-    }
-
-    /// Sends the response as one message, with the remaining pages at `revision`.
-    pub async fn reply(self, call: &Call, request: &RangeRequest, revision: Revision) -> Result<(), Error> {
-        let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
-        if self.is_complete() {
-            call.reply(&RangeResponse { header, ..self.finish(request) });
-        } else if self.is_long() && order(request) == Order::default() {
-            Box::pin(self.reply_in_parts(call, request, snapshot, header)).await?;
-        } else {
-            call.reply(&RangeResponse { header, ..Box::pin(self.read_remaining(call, request, snapshot)).await? });
-        }
-        Ok(())
-    }
-
-    async fn reply_in_parts(
-        mut self,
-        call: &Call,
-        request: &RangeRequest,
-        snapshot: Snapshot,
-        header: Option<ResponseHeader>,
-    ) -> Result<(), Error> {
-        let (mut measured, mut pair_bytes) = (self.clone(), 0);
-        loop {
-            let kvs = std::mem::take(&mut measured.response.kvs);
-            pair_bytes += RangeResponse { kvs, ..Default::default() }.encoded_len();
-            if pair_bytes > grpc::LENGTH_MAX {
-                return Err(Error::reply_too_long(grpc::LENGTH_MAX));
-            }
-            if !measured.read_page(call, request, snapshot).await? {
-                break;
-            }
-        }
-        measured.count_remaining(call, request, snapshot).await?;
-        if pair_bytes == 0 {
-            call.reply(&RangeResponse { header, ..measured.response });
-            return Ok(());
-        }
-        let (head, tail) = (RangeResponse { header, ..Default::default() }, measured.response);
-        let length = head.encoded_len() + pair_bytes + tail.encoded_len();
-        call.reply_part(ReplyPart::Head(head.encode_to_vec().into(), length));
-        let mut sent_bytes = 0;
-        let send = |kvs| {
-            let pairs = encode_pairs(kvs);
-            sent_bytes += pairs.len();
-            call.reply_part(ReplyPart::Items(pairs));
-        };
-        self.send_pages(call, request, snapshot, send).await?;
-        assert_eq!(sent_bytes, pair_bytes, "two reads of one revision have the same result");
-        call.reply_part(ReplyPart::Tail(tail.encode_to_vec().into()));
-        Ok(())
-    }
-
-    /// Sends the response of `RangeStream`: a message for each page, and a last one with all other fields.
-    pub async fn reply_in_chunks(
-        mut self,
-        call: &Call,
-        request: &RangeRequest,
-        revision: Revision,
-    ) -> Result<(), Error> {
-        let (header, snapshot) = (call.header(revision), Snapshot::at(revision));
-        let reply = |response| call.reply(&RangeStreamResponse { range_response: Some(response) });
-        self.send_pages(call, request, snapshot, |kvs| reply(RangeResponse { kvs, ..Default::default() })).await?;
-        self.count_remaining(call, request, snapshot).await?;
-        reply(RangeResponse { header, ..self.response });
-        Ok(())
-    }
-
-    /// Passes the pairs of each page to `send`. Reads the next page only when the client has room for it.
-    async fn send_pages(
-        &mut self,
-        call: &Call,
-        request: &RangeRequest,
-        snapshot: Snapshot,
-        mut send: impl FnMut(Vec<KeyValue>),
-    ) -> Result<(), Error> {
-        loop {
-            if !self.response.kvs.is_empty() {
-                send(std::mem::take(&mut self.response.kvs));
-            }
-            call.wait_for_capacity().await;
-            if !self.read_page(call, request, snapshot).await? {
-                return Ok(());
-            }
         }
     }
 }

@@ -2,6 +2,9 @@
 
 use super::{
     OperationResult, keys, kv,
+    long_messages::{Items, LongMessage},
+    long_ranges::Pages,
+    only_result,
     ranges::{self, PartialRange, ReadStrategy, Snapshot},
 };
 use crate::{
@@ -18,7 +21,7 @@ use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 // ---- Checks.
 
@@ -230,83 +233,147 @@ fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
 
 // ---- Responses.
 
-/// A response whose ranges may not be complete yet.
-pub(super) struct PartialTxn<'a> {
+/// The pairs that a response still lacks: those of a range, or the previous ones of a write.
+pub(super) struct Unread {
+    pub range: RangeRequest,
+    pub snapshot: Snapshot,
+    /// The first page, if it was read already.
+    pub begun: Option<PartialRange>,
+}
+
+/// A response whose operations may lack their pairs.
+pub(super) struct PartialTxn {
     pub response: TxnResponse,
-    /// Incomplete ranges. Each has a path: its position at each level of the nested responses.
-    ranges: Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
+    /// By the position of the operation among the executed ones, which do not include transactions. In that order.
+    pub unread: VecDeque<(usize, Unread)>,
 }
 
-pub(super) fn decode_result<'a>(
-    transaction: &'a TxnRequest,
+pub(super) fn decode_result(
+    transaction: &TxnRequest,
     strategy: ReadStrategy,
+    revision: Revision,
     reply: &Bytes,
-    result: OperationResult<'_>,
-) -> Result<PartialTxn<'a>, Error> {
-    let mut ranges = Vec::new();
-    let response = decode_branch(transaction, strategy, reply, result, &mut Vec::new(), &mut ranges)?;
-    Ok(PartialTxn { response, ranges })
+) -> Result<PartialTxn, Error> {
+    let mut decoder = Decoder { strategy, revision, reply, position: 0, unread: VecDeque::new() };
+    let response = decoder.branch(transaction, only_result(reply)?)?;
+    Ok(PartialTxn { response, unread: decoder.unread })
 }
 
-fn decode_branch<'a>(
-    transaction: &'a TxnRequest,
+struct Decoder<'r> {
     strategy: ReadStrategy,
-    reply: &Bytes,
-    result: OperationResult<'_>,
-    path: &mut Vec<usize>,
-    incomplete: &mut Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
-) -> Result<TxnResponse, Error> {
-    let OperationResult::Branch { succeeded, outcomes: results } = result else { return Err(error::UNEXPECTED_REPLY) };
-    let operations = if succeeded { &transaction.success } else { &transaction.failure };
-    let (mut results, mut responses) = (results.into_iter(), Vec::with_capacity(operations.len()));
-    for (position, operation) in operations.iter().enumerate() {
-        path.push(position);
-        let mut next = || results.next().ok_or(error::UNEXPECTED_REPLY);
-        let response = match operation.request.as_ref().expect("`check` refuses an empty operation") {
-            Request::RequestRange(range) => {
-                let partial = ranges::decode_results(range, strategy, reply, &mut results)?;
-                let is_complete = partial.is_complete();
-                if !is_complete {
-                    incomplete.push((path.clone(), range, partial));
-                    Response::ResponseRange(Default::default())
-                } else {
-                    Response::ResponseRange(partial.finish(range))
+    revision: Revision,
+    reply: &'r Bytes,
+    position: usize,
+    unread: VecDeque<(usize, Unread)>,
+}
+
+impl Decoder<'_> {
+    fn branch(&mut self, transaction: &TxnRequest, result: OperationResult<'_>) -> Result<TxnResponse, Error> {
+        let OperationResult::Branch { succeeded, outcomes } = result else { return Err(error::UNEXPECTED_REPLY) };
+        let (reply, operations) = (self.reply, if succeeded { &transaction.success } else { &transaction.failure });
+        let (mut results, mut responses) = (outcomes.into_iter(), Vec::with_capacity(operations.len()));
+        for operation in operations {
+            let mut next = || results.next().ok_or(error::UNEXPECTED_REPLY);
+            let response = match operation.request.as_ref().expect("`check` refuses an empty operation") {
+                Request::RequestRange(range) => {
+                    let partial = ranges::decode_results(range, self.strategy, reply, &mut results)?;
+                    if partial.is_complete() {
+                        Response::ResponseRange(partial.finish(range))
+                    } else {
+                        let (range, snapshot) = (range.clone(), Snapshot::at(self.revision));
+                        self.unread.push_back((self.position, Unread { range, snapshot, begun: Some(partial) }));
+                        Response::ResponseRange(Default::default())
+                    }
                 }
-            }
-            Request::RequestPut(_) => Response::ResponsePut(kv::put_response(reply, &next()?)?),
-            Request::RequestDeleteRange(_) => Response::ResponseDeleteRange(kv::delete_response(reply, &next()?)?),
-            Request::RequestTxn(nested) => {
-                Response::ResponseTxn(decode_branch(nested, strategy, reply, next()?, path, incomplete)?)
-            }
-        };
-        responses.push(ResponseOp { response: Some(response) });
-        path.pop();
+                Request::RequestPut(_) => Response::ResponsePut(kv::put_response(None, reply, &next()?)?),
+                Request::RequestDeleteRange(_) => {
+                    Response::ResponseDeleteRange(kv::delete_response(None, reply, &next()?)?)
+                }
+                Request::RequestTxn(nested) => Response::ResponseTxn(self.branch(nested, next()?)?),
+            };
+            self.position += usize::from(!matches!(response, Response::ResponseTxn(_)));
+            responses.push(ResponseOp { response: Some(response) });
+        }
+        Ok(TxnResponse { header: None, succeeded, responses })
     }
-    Ok(TxnResponse { header: None, succeeded, responses })
 }
 
-impl PartialTxn<'_> {
-    /// Reads the remaining pages of long ranges. Only read-only transactions are read in pages.
-    pub async fn read_remaining(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
-        for (path, request, partial) in std::mem::take(&mut self.ranges) {
-            let range = Box::pin(partial.read_remaining(call, request, Snapshot::at(revision))).await?;
-            let (last, enclosing) = path.split_last().expect("a range has a path");
-            let mut transaction = &mut self.response;
-            for position in enclosing {
-                let response = transaction.responses[*position].response.as_mut();
-                let Some(Response::ResponseTxn(inner)) = response else { return Err(error::UNEXPECTED_REPLY) };
-                transaction = inner;
-            }
-            transaction.responses[*last].response = Some(Response::ResponseRange(range));
-        }
-        Ok(())
+impl PartialTxn {
+    pub fn is_long(&self) -> bool {
+        !self.unread.is_empty()
     }
+
+    /// Sends the response. `revision` is the revision after the transaction.
+    pub async fn reply(mut self, call: &Call, revision: Revision) -> Result<(), Error> {
+        add_headers(&mut self.response, revision);
+        let response = TxnResponse { header: call.header(revision), ..self.response };
+        if self.unread.is_empty() {
+            call.reply(&response);
+            return Ok(());
+        }
+        Box::pin(async { long_transaction(call, response, &mut 0, &mut self.unread).await?.send(call).await }).await
+    }
+}
+
+/// `position` counts the operations as in [`PartialTxn::unread`].
+async fn long_transaction(
+    call: &Call,
+    mut transaction: TxnResponse,
+    position: &mut usize,
+    unread: &mut VecDeque<(usize, Unread)>,
+) -> Result<LongMessage, Error> {
+    let responses = std::mem::take(&mut transaction.responses);
+    let mut message = LongMessage::new(&transaction);
+    for response in responses.into_iter().filter_map(|operation| operation.response) {
+        // The numbers of the fields of `ResponseOp`.
+        let tag = match response {
+            Response::ResponseRange(_) => 1,
+            Response::ResponsePut(_) => 2,
+            Response::ResponseDeleteRange(_) => 3,
+            Response::ResponseTxn(_) => 4,
+        };
+        let inner = if let Response::ResponseTxn(nested) = response {
+            Box::pin(long_transaction(call, nested, position, unread)).await?
+        } else {
+            let unread = unread.pop_front_if(|(next, _)| next == position).map(|(_, unread)| unread);
+            *position += 1;
+            long_operation(call, response, unread).await?
+        };
+        let mut operation = LongMessage::default();
+        operation.add_message(tag, inner)?;
+        message.add_message(3, operation)?;
+    }
+    Ok(message)
+}
+
+/// The response to a range, a put or a deletion, with the pairs that it lacks.
+pub(super) async fn long_operation(
+    call: &Call,
+    response: Response,
+    unread: Option<Unread>,
+) -> Result<LongMessage, Error> {
+    let pages = match unread {
+        Some(Unread { range, snapshot, begun }) => Some(Pages::open(call, range, snapshot, begun).await?),
+        None => None,
+    };
+    // The numbers are those of `prev_kv` and `prev_kvs`.
+    let (mut message, previous) = match (response, pages) {
+        (Response::ResponseRange(range), Some(pages)) => return pages.response(call, range.header).await,
+        (Response::ResponseRange(range), None) => (LongMessage::new(&range), None),
+        (Response::ResponsePut(put), pages) => (LongMessage::new(&put), pages.zip(Some(2))),
+        (Response::ResponseDeleteRange(delete), pages) => (LongMessage::new(&delete), pages.zip(Some(3))),
+        (Response::ResponseTxn(_), _) => return Err(error::UNEXPECTED_REPLY),
+    };
+    if let Some((pages, tag)) = previous {
+        message.add_range(call, pages, Items::Pairs { tag }).await?;
+    }
+    Ok(message)
 }
 
 /// Gives each inner response a header with just one field: the store's revision after that operation. A client can then
 /// watch from just after a read's revision, and still sees the later writes of the same transaction. `revision` is the
 /// revision after the whole transaction.
-pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
+fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
     collect_headers(response, &mut headers);
     let first_write = headers.iter().position(|(_, has_written)| *has_written).unwrap_or(0);

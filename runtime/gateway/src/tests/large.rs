@@ -7,14 +7,17 @@ use super::{
 use crate::{
     Code, Limits,
     messages::etcdserverpb::{
-        DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
-        RequestOp, TxnRequest, TxnResponse,
+        DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
+        RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest, TxnResponse,
         range_request::{SortOrder, SortTarget},
         request_op::Request,
         response_op::Response,
     },
 };
-use iosdb_core::service::{Access, Service};
+use iosdb_core::{
+    LeaseId, Span,
+    service::{Access, Service},
+};
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
 
 /// A store with the keys `k00`, `k01`, and so on.
@@ -96,16 +99,103 @@ fn each_read_of_a_large_transaction_sees_the_writes_before_it() {
     assert_eq!(world.store.revision().0, 6, "the transaction is one revision");
 }
 
-#[test]
-fn a_deletion_whose_results_do_not_fit_into_memory_does_not_look_refused() {
-    let delete = DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: true };
-    let deleted: DeleteRangeResponse = world_with(4, MIB).call("/etcdserverpb.KV/DeleteRange", &delete).unwrap();
-    assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (4, 4));
-    let mut world = world_with(4, MIB);
+/// Starts a call, and checks that its reply takes little memory while the client does not read.
+fn start_unread(world: &mut World, path: &str, request: &impl prost::Message) -> super::TestCall {
     world.reconnect_with(Limits { reply_bytes_max: MIB, ..Limits::default() });
-    let (code, text) = world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).unwrap_err();
-    assert!(code == Code::Unavailable && text.starts_with("the request was executed, but"), "{text}");
+    let mut call = world.open(path, &[]);
+    call.send(request);
+    world.run();
+    assert!((1..4 * MIB).contains(&world.gateway.memory()), "{}", world.gateway.memory());
+    call
+}
+
+#[test]
+fn the_previous_pairs_of_a_deletion_wait_for_their_reader() {
+    let mut world = world_with(12, MIB);
+    let delete = DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: true };
+    let mut call = start_unread(&mut world, "/etcdserverpb.KV/DeleteRange", &delete);
     assert!(world.store.is_empty());
+    let deleted: DeleteRangeResponse = call.next(&mut world).unwrap();
+    assert_eq!((deleted.header.unwrap().revision, deleted.deleted, deleted.prev_kvs.len()), (14, 12, 12));
+}
+
+#[test]
+fn a_deletion_whose_results_are_freed_does_not_look_refused() {
+    let mut world = World::new();
+    world.store = Store::new(iosdb_store::Limits { compacted_bytes_max: 0, ..Default::default() });
+    (0..12).for_each(|number| put(&mut world, &format!("k{number:02}"), MIB));
+    let delete = DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: true };
+    let mut call = start_unread(&mut world, "/etcdserverpb.KV/DeleteRange", &delete);
+    put(&mut world, "a", 1);
+    let compact = Operation::Compact { revision: world.store.revision() };
+    world.execute(Access::Write, &encode_list(&[compact])).unwrap();
+    assert_eq!(call.next::<DeleteRangeResponse>(&mut world), None);
+    let (code, text) = call.failure().unwrap();
+    assert!(code == Code::Unavailable && text.starts_with("the request was executed, but"), "{text}");
+}
+
+#[test]
+fn the_ranges_of_nested_transactions_wait_for_their_reader() {
+    let transaction = |requests: Vec<Request>| {
+        let success = requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
+        TxnRequest { success, ..Default::default() }
+    };
+    let count = Request::RequestRange(RangeRequest { count_only: true, ..all_keys() });
+    let inner = Request::RequestTxn(transaction(vec![count, Request::RequestRange(all_keys())]));
+    let request = transaction(vec![inner, Request::RequestRange(RangeRequest { limit: 5, ..all_keys() })]);
+    let mut world = world_with(8, MIB);
+    let mut call = start_unread(&mut world, "/etcdserverpb.KV/Txn", &request);
+    put(&mut world, "k07", 1);
+    let response: TxnResponse = call.next(&mut world).unwrap();
+    let Some(Response::ResponseTxn(inner)) = &response.responses[0].response else { panic!("it is nested") };
+    let shapes = [&inner.responses[0], &inner.responses[1], &response.responses[1]].map(|operation| {
+        let Some(Response::ResponseRange(range)) = &operation.response else { panic!("it is a range") };
+        (range.kvs.iter().map(|pair| pair.value.len()).sum::<usize>(), range.more, range.count)
+    });
+    assert_eq!(shapes, [(0, false, 8), (8 * MIB, false, 8), (5 * MIB, true, 8)]);
+}
+
+#[test]
+fn sorted_ranges_wait_for_their_reader() {
+    for (target, order, limit, expected) in [
+        (SortTarget::Key, SortOrder::Descend, 0, "9876543210"),
+        (SortTarget::Key, SortOrder::Descend, 8, "98765432"),
+        (SortTarget::Mod, SortOrder::Ascend, 0, "0741852963"),
+        (SortTarget::Create, SortOrder::Descend, 7, "3692581"),
+    ] {
+        let mut world = World::new();
+        (0..10).for_each(|number| put(&mut world, &format!("k{}", number * 7 % 10), MIB / 2));
+        let request = RangeRequest { sort_target: target.into(), sort_order: order.into(), limit, ..all_keys() };
+        let mut call = start_unread(&mut world, "/etcdserverpb.KV/Range", &request);
+        (0..10).for_each(|number| put(&mut world, &format!("k{number}"), 1));
+        let response: RangeResponse = call.next(&mut world).unwrap();
+        let keys: String = response.kvs.iter().map(|pair| char::from(pair.key[1])).collect();
+        assert_eq!((&*keys, response.more, response.count), (expected, limit > 0, 10));
+        assert!(response.kvs.iter().all(|pair| pair.value.len() == MIB / 2));
+    }
+}
+
+#[test]
+fn a_long_key_is_read_with_a_filter_or_a_limit() {
+    let (mut world, key) = (World::new(), "k".repeat(MIB + MIB / 4));
+    put(&mut world, &key, 1);
+    put(&mut world, "kl", 1);
+    let filtered = RangeRequest { key: bytes(&key), min_mod_revision: 1, ..Default::default() };
+    let limited = RangeRequest { key: bytes(&key), limit: 1, ..all_keys() };
+    let shapes = [filtered, limited].map(|request| world.range(&request).unwrap());
+    assert_eq!(shapes.map(|range| (range.kvs.len(), range.more, range.count)), [(1, false, 1), (1, true, 2)]);
+}
+
+#[test]
+fn a_lease_reports_any_amount_of_keys() {
+    let mut world = world_with(3, 1);
+    let (lease, keys) = (LeaseId(7), (1..=40).map(|key| vec![key; 100_000]).collect::<Vec<_>>());
+    let mut write = |operation| world.execute(Access::Write, &encode_list(&[operation])).unwrap();
+    write(Operation::Grant { lease, ttl: Span::secs(60) });
+    keys.iter().for_each(|key| _ = write(Operation::put_with_lease(key, b"", lease)));
+    let query = LeaseTimeToLiveRequest { id: 7, keys: true };
+    let response: LeaseTimeToLiveResponse = world.call("/etcdserverpb.Lease/LeaseTimeToLive", &query).unwrap();
+    assert!(response.keys == keys && response.granted_ttl == 60);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::{
     client::Client,
     messages::etcdserverpb::{
         PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
-        range_request::SortOrder, request_op::Request, watch_request::RequestUnion,
+        range_request::SortTarget, request_op::Request, watch_request::RequestUnion,
     },
 };
 use iosdb_core::{ConnectionId, service::Access};
@@ -110,13 +110,14 @@ fn oversized_reply_fails_only_its_call() {
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
     let too_long = "the reply has more than 2 MiB; set a limit to read fewer keys at once";
-    let descending = RangeRequest { sort_order: SortOrder::Descend.into(), ..range("\0") };
-    assert_eq!(world.range(&descending), failure(Code::ResourceExhausted, too_long), "it is sorted in memory");
-    assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
-    let operation = |_| RequestOp { request: Some(Request::RequestRange(range("2"))) };
+    let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..range("\0") };
+    assert_eq!(world.range(&by_value), failure(Code::ResourceExhausted, too_long), "it is sorted in memory");
+    let operation =
+        |_| RequestOp { request: Some(Request::RequestRange(RangeRequest { limit: 1, ..by_value.clone() })) };
     let transaction = TxnRequest { success: (0..4).map(operation).collect(), ..Default::default() };
     let response = world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &transaction);
     assert_eq!(response, failure(Code::ResourceExhausted, too_long), "all ranges are part of one reply");
+    assert_eq!(world.range(&range("2")).unwrap().kvs.len(), 2);
     assert_eq!(world.gateway.take_closed(), []);
 }
 

@@ -1,0 +1,145 @@
+//! Messages that are too long to be held in memory.
+//!
+//! gRPC needs the length of a message first, and protobuf that of each nested message. So the ranges in a long message
+//! are read twice: once to measure them, and once to send them as fast as the client reads.
+
+use super::long_ranges::Pages;
+use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, transport::ReplyPart};
+use iosdb_core::LeaseId;
+use prost::{
+    Message,
+    encoding::{self, WireType},
+};
+
+/// How the pairs of a range appear in a message. `tag` is the number of the field.
+#[derive(Clone, Copy)]
+pub(super) enum Items {
+    Pairs {
+        tag: u32,
+    },
+    /// Only the keys that are attached to this lease.
+    KeysOf {
+        tag: u32,
+        lease: LeaseId,
+    },
+}
+
+impl Items {
+    fn encoded_len(self, pairs: &[KeyValue]) -> usize {
+        match self {
+            Self::Pairs { tag } => encoding::message::encoded_len_repeated(tag, pairs),
+            Self::KeysOf { .. } => self.encode(pairs).len(),
+        }
+    }
+
+    fn encode(self, pairs: &[KeyValue]) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Self::Pairs { tag } => {
+                out.reserve_exact(self.encoded_len(pairs));
+                encoding::message::encode_repeated(tag, pairs, &mut out);
+            }
+            Self::KeysOf { tag, lease } => {
+                let attached = pairs.iter().filter(|pair| pair.lease == lease.0.cast_signed());
+                attached.for_each(|pair| encoding::bytes::encode(tag, &pair.key, &mut out));
+            }
+        }
+        out
+    }
+}
+
+enum Piece {
+    Encoded(Vec<u8>),
+    Unread { pages: Box<Pages>, items: Items, length: usize },
+}
+
+/// The encoding of a message, with gaps for its ranges. Fields must be added in the order of their numbers.
+#[derive(Default)]
+pub(super) struct LongMessage {
+    pieces: Vec<Piece>,
+    length: usize,
+}
+
+impl LongMessage {
+    /// A message that begins with the fields that are set in `fields`.
+    pub fn new(fields: &impl Message) -> Self {
+        let mut message = Self::default();
+        message.add_fields(fields);
+        message
+    }
+
+    pub fn add_fields(&mut self, fields: &impl Message) {
+        self.add_encoded(fields.encode_to_vec());
+    }
+
+    fn add_encoded(&mut self, bytes: Vec<u8>) {
+        self.length += bytes.len();
+        self.pieces.push(Piece::Encoded(bytes));
+    }
+
+    /// Adds the pairs of a range, and reads them to measure them. Returns the pages in their state after the last one.
+    pub async fn add_range(&mut self, call: &Call, pages: Pages, items: Items) -> Result<Pages, Error> {
+        let (mut measured, mut length) = (pages.clone(), 0);
+        while let Some(pairs) = measured.next(call).await? {
+            length += items.encoded_len(&pairs);
+            check_length(self.length + length)?;
+        }
+        if length > 0 {
+            self.length += length;
+            self.pieces.push(Piece::Unread { pages: Box::new(pages), items, length });
+        }
+        Ok(measured)
+    }
+
+    /// Adds a message as the field with the number `tag`.
+    pub fn add_message(&mut self, tag: u32, message: Self) -> Result<(), Error> {
+        let mut prefix = Vec::new();
+        encoding::encode_key(tag, WireType::LengthDelimited, &mut prefix);
+        encoding::encode_varint(message.length as u64, &mut prefix);
+        self.add_encoded(prefix);
+        self.length += message.length;
+        self.pieces.extend(message.pieces);
+        check_length(self.length)
+    }
+
+    pub async fn send(self, call: &Call) -> Result<(), Error> {
+        check_length(self.length)?;
+        let mut total = Some(self.length);
+        let mut send = async |part: Vec<u8>| {
+            if part.is_empty() {
+                return;
+            }
+            match total.take() {
+                Some(total) if total == part.len() => return call.reply_part(ReplyPart::Whole(part.into())),
+                Some(total) => call.reply_part(ReplyPart::First(part.into(), total)),
+                None => call.reply_part(ReplyPart::Next(part.into())),
+            }
+            call.wait_for_capacity().await;
+        };
+        // Short pieces are sent together.
+        let mut unsent = Vec::new();
+        for piece in self.pieces {
+            match piece {
+                Piece::Encoded(bytes) => unsent.extend(bytes),
+                Piece::Unread { mut pages, items, length } => {
+                    send(std::mem::take(&mut unsent)).await;
+                    let mut sent_bytes = 0;
+                    while let Some(part) = pages.next(call).await?.map(|pairs| items.encode(&pairs)) {
+                        sent_bytes += part.len();
+                        send(part).await;
+                    }
+                    assert_eq!(sent_bytes, length, "two reads of one revision have the same result");
+                }
+            }
+            if unsent.len() >= call.limits().unread_bytes_max {
+                send(std::mem::take(&mut unsent)).await;
+            }
+        }
+        send(unsent).await;
+        Ok(())
+    }
+}
+
+fn check_length(length: usize) -> Result<(), Error> {
+    if length > grpc::LENGTH_MAX { Err(Error::reply_too_long(grpc::LENGTH_MAX)) } else { Ok(()) }
+}

@@ -1,0 +1,148 @@
+//! The pages of a long range, in the order that the client wants. The store returns pages only in key order.
+//!
+//! - In descending key order, a first pass finds where each page begins. The pages are then read from last to first.
+//! - In other orders, a first pass collects the keys with their revisions, and sorts them. With a `limit`, it keeps
+//!   only the first keys. The values are then read key by key, unless they are the sort target and so are in memory.
+
+use super::{
+    long_messages::{Items, LongMessage},
+    ranges::{self, PartialRange, ReadStrategy, Snapshot},
+    results,
+};
+use crate::{
+    calls::Call,
+    error::{self, Error},
+    messages::{
+        etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader},
+        mvccpb::KeyValue,
+    },
+};
+use bytes::Bytes;
+use iosdb_store::{Keys, Order, Range, SortBy};
+use std::rc::Rc;
+
+/// A page of sorted pairs ends when they take this much memory. Its keys then fit into one request to the store.
+const SORTED_PAGE_BYTES: usize = 128 << 10;
+
+/// A position in a range. A clone reads the same pairs again.
+#[derive(Clone)]
+pub(super) struct Pages {
+    request: RangeRequest,
+    snapshot: Snapshot,
+    /// The pass over the range in key order. It also finds `more` and `count`.
+    scan: PartialRange,
+    source: Source,
+}
+
+#[derive(Clone)]
+enum Source {
+    /// The pages of the scan itself.
+    Ascending,
+    /// The first key and the number of pairs of each unread page, and how many pairs the `limit` still allows.
+    Descending {
+        pages: Vec<(Bytes, usize)>,
+        allowed: usize,
+    },
+    Sorted {
+        pairs: Rc<Vec<KeyValue>>,
+        position: usize,
+        needs_values: bool,
+    },
+}
+
+impl Pages {
+    /// `begun` has the first page in `snapshot`, if that was read already.
+    pub async fn open(
+        call: &Call,
+        request: RangeRequest,
+        snapshot: Snapshot,
+        begun: Option<PartialRange>,
+    ) -> Result<Self, Error> {
+        let order = if request.count_only { Order::default() } else { ranges::order(&request) };
+        if order == Order::default() {
+            let begun = begun.filter(|begun| begun.strategy == ReadStrategy::Paged);
+            let scan = begun.unwrap_or_else(|| PartialRange::unread(&request, ReadStrategy::Paged));
+            return Ok(Self { request, snapshot, scan, source: Source::Ascending });
+        }
+        drop(begun);
+        let is_short = ranges::truncates_before_sort(&request);
+        let strategy = if is_short { ReadStrategy::Paged } else { ReadStrategy::SortInGateway };
+        let mut scan = PartialRange::unread(&request, strategy);
+        let source = if order.by == SortBy::Key {
+            let mut pages = Vec::new();
+            while let Some(pairs) = scan.next_page(call, &request, snapshot).await? {
+                let Some(first) = pairs.first() else { continue };
+                call.charge_reply(size_of::<(Bytes, usize)>() + first.key.len())?;
+                pages.push((Bytes::copy_from_slice(&first.key), pairs.len()));
+            }
+            Source::Descending { pages, allowed: if request.limit > 0 { request.limit as usize } else { usize::MAX } }
+        } else {
+            let needs_values = !request.keys_only && order.by != SortBy::Value;
+            let keys = RangeRequest { keys_only: request.keys_only || needs_values, ..request.clone() };
+            Source::Sorted { pairs: Rc::new(scan.read_sorted(call, &keys, snapshot).await?), position: 0, needs_values }
+        };
+        Ok(Self { request, snapshot, scan, source })
+    }
+
+    /// The pairs of the next page, which may be empty. `None` after the last page.
+    pub async fn next(&mut self, call: &Call) -> Result<Option<Vec<KeyValue>>, Error> {
+        let Self { request, snapshot, scan, source } = self;
+        match source {
+            Source::Ascending => scan.next_page(call, request, *snapshot).await,
+            Source::Descending { pages, allowed } => {
+                let Some((key, count)) = pages.pop().filter(|_| *allowed > 0) else { return Ok(None) };
+                // The store may end its page earlier than in the first pass, because it also visits newer keys.
+                let page = RangeRequest { key, limit: count as i64, sort_order: 0, ..request.clone() };
+                let (mut scan, mut pairs) = (PartialRange::unread(&page, ReadStrategy::Paged), Vec::new());
+                while pairs.len() < count {
+                    pairs.extend(scan.next_page(call, &page, *snapshot).await?.ok_or(error::UNEXPECTED_REPLY)?);
+                }
+                pairs.reverse();
+                pairs.truncate(*allowed);
+                *allowed -= pairs.len();
+                Ok(Some(pairs))
+            }
+            Source::Sorted { pairs, position, needs_values } => {
+                let page = match first_page(&pairs[*position..]) {
+                    [] => return Ok(None),
+                    page if *needs_values => read_values(call, page, snapshot.of(request)).await?,
+                    page => page.to_vec(),
+                };
+                *position += page.len();
+                Ok(Some(page))
+            }
+        }
+    }
+
+    /// The fields `more` and `count`, after the last page.
+    pub async fn totals(mut self, call: &Call) -> Result<RangeResponse, Error> {
+        self.scan.count_remaining(call, &self.request, self.snapshot).await?;
+        Ok(self.scan.finish(&self.request))
+    }
+
+    /// The response with all these pages.
+    pub async fn response(self, call: &Call, header: Option<ResponseHeader>) -> Result<LongMessage, Error> {
+        let mut message = LongMessage::new(&RangeResponse { header, ..Default::default() });
+        let measured = message.add_range(call, self, Items::Pairs { tag: 2 }).await?;
+        message.add_fields(&measured.totals(call).await?);
+        Ok(message)
+    }
+}
+
+/// The first pairs that fit into [`SORTED_PAGE_BYTES`], and at least one if there are any.
+fn first_page(pairs: &[KeyValue]) -> &[KeyValue] {
+    let mut bytes = 0;
+    let fitting = pairs.iter().take_while(|pair| {
+        bytes += ranges::memory_of(pair);
+        bytes <= SORTED_PAGE_BYTES
+    });
+    &pairs[..fitting.count().max(1).min(pairs.len())]
+}
+
+/// Reads as many of the first pairs as fit into one reply of the store.
+async fn read_values(call: &Call, pairs: &[KeyValue], snapshot: Snapshot) -> Result<Vec<KeyValue>, Error> {
+    let reply = snapshot.read(call, pairs.iter().map(|pair| Range::new(Keys::One(&pair.key)))).await?;
+    let found = results(&reply)?.into_iter().map_while(|result| ranges::expect_found(Some(result)).ok()?.first());
+    let page: Vec<_> = found.map(|pair| super::key_value(&reply, pair)).collect();
+    if page.is_empty() { Err(error::UNEXPECTED_REPLY) } else { Ok(page) }
+}
