@@ -162,7 +162,7 @@ fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
 
 /// Reads a file, or standard input for `-`. Fails if the content exceeds the size limit of a value.
 fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
-    let limit = Limits::default().value_bytes_max;
+    let limit = Limits::highest().value_bytes_max;
     let mut value = Vec::new();
     let input: io::Result<Box<dyn Read>> = match file.to_str() {
         Some("-") => Ok(Box::new(io::stdin())),

@@ -139,7 +139,7 @@ settings! {
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
-    /// The largest value that an etcd client may write, like etcd's `--max-request-bytes`. A whole request may have
+    /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may have
     /// 512 KiB more. Set it on all members.
     max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
         => file.limits.request_bytes;

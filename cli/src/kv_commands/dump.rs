@@ -37,11 +37,11 @@ use std::{
 /// help text of `ios import` quotes this number.
 const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
-/// is safe, because the limit of a request (2 MiB) has room for this size plus the largest key and value.
+/// is safe, because the limit of a request has room for this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (1.5 MiB) needs
-/// up to 9 MiB.
-const LINE_BYTES_MAX: u64 = 16 << 20;
+/// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (10 MiB) needs
+/// up to 60 MiB.
+const LINE_BYTES_MAX: u64 = 64 << 20;
 
 // ---- Export.
 
@@ -225,7 +225,7 @@ impl<'f> Reader<'f> {
     fn entry(&self, fields: LineFields) -> Result<ExportEntry, String> {
         let key = decode_bytes("key", fields.key, fields.key_hex)?;
         let value = decode_bytes("value", fields.value, fields.value_hex)?;
-        let limits = Limits::default();
+        let limits = Limits::highest();
         if key.len() > limits.key_bytes_max || value.len() > limits.value_bytes_max {
             return Err(format!(
                 "a key may have at most {} bytes, and a value at most {}",
@@ -322,7 +322,14 @@ pub fn import(
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
     let mut reader = Reader::open(&file, path).map_err(nothing_written)?;
-    while reader.next().map_err(nothing_written)?.is_some() {}
+    let mut longest = 0;
+    while let Some(ExportEntry { key, value, .. }) = reader.next().map_err(nothing_written)? {
+        longest = longest.max(key.len()).max(value.len());
+    }
+    if longest > Limits::default().value_bytes_max {
+        // Only the member knows its `max_request_bytes`. That limits keys too, so a read tests it without any effect.
+        connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
+    }
     let total = reader.keys;
 
     let mut reader = Reader::open(&file, path)?;

@@ -323,7 +323,8 @@ impl Import<'_> {
         let (mut batch, mut operations) = (Vec::new(), 0);
         for (key, state) in changes {
             let length = check_length(key, state).map_err(CopyError::Fatal)?;
-            if operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request_bytes_max {
+            let is_full = operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request_bytes_max;
+            if is_full && operations > 0 {
                 self.send(std::mem::take(&mut batch))?;
                 operations = 0;
             }
@@ -457,7 +458,7 @@ fn revision_of(event: &Event) -> i64 {
 
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
-    let (limits, value_bytes) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
+    let (limits, value_bytes) = (Limits::highest(), state.as_ref().map_or(0, |(value, _)| value.len()));
     if key.len() <= limits.key_bytes_max && value_bytes <= limits.value_bytes_max {
         return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }

@@ -63,7 +63,7 @@ fn binary_values_round_trip_through_files_and_pipes() {
 
     fs::write(&file, vec![0; (3 << 19) + 1]).unwrap();
     let (_, stderr, code) = ios(&cluster, &["put", "file", "--file", name]);
-    assert!(stderr.contains("larger than 1572864 bytes") && code == 4, "{stderr}");
+    assert!(stderr.contains("over the limit of 1572864") && code == 4, "{stderr}");
     let (_, stderr, code) = ios(&cluster, &["put", "file", "--file", "/nowhere"]);
     assert!(stderr.contains("cannot read /nowhere: No such file") && code == 1, "{stderr}");
     let (_, stderr, code) = ios(&cluster, &["put", "file", "-"]);

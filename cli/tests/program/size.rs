@@ -105,3 +105,27 @@ fn the_limits_of_requests_can_be_raised() {
     }
     assert_eq!(call(&raised, follower, "kv/range", &json!({"key": "9999"}))["kvs"][0]["value"], requests[1].1["value"]);
 }
+
+#[test]
+fn a_value_above_the_default_limit_is_exported_and_imported_where_it_is_allowed() {
+    let start = |settings| {
+        let cluster = Cluster::start(1, settings);
+        cluster.leader();
+        cluster
+    };
+    let (raised, default) = (start("[node]\nmax_request_bytes = \"4MiB\"\n"), start(""));
+    let connect = |cluster: &Cluster| {
+        iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap()
+    };
+    let value = "v".repeat(3 * MIB);
+    connect(&raised).put("a", "v".repeat(MIB)).unwrap();
+    connect(&raised).put("b", &value).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("export").display().to_string();
+    std::fs::write(&file, raised.ios(&["export"])).unwrap();
+    raised.ios(&["delete", "b"]);
+    assert_eq!(raised.ios(&["import", &file]), "2 keys written\n");
+    assert!(raised.ios(&["get", "b"]).trim_end() == value);
+    let (code, text) = crate::fixture::code_and_text(&mut default.command(&["import", &file]));
+    assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 2097152"), "{text}");
+}

@@ -298,7 +298,7 @@ pub struct ClientOptions {
     pub in_flight_max: usize,
     /// Maximum number of outstanding operations, including those that wait to be sent. Further ones are refused.
     pub operations_max: usize,
-    /// Largest request in bytes. Larger ones are refused before anything is sent.
+    /// Largest request in bytes. Larger ones are refused before anything is sent. A member may have a lower limit.
     pub payload_max: usize,
     /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of a
     /// single revision may exceed this limit.
@@ -322,7 +322,7 @@ impl Default for ClientOptions {
             backoff_max: Span::millis(500),
             in_flight_max: 64,
             operations_max: 4096,
-            payload_max: 2 << 20,
+            payload_max: 21 << 19,
             watch_credit: 1 << 20,
             keep_alive_percent: 33,
             suggest_election_after: 4,

@@ -54,8 +54,8 @@ impl Framed for PeerMessage {
 
 impl Framed for ClientRequest {
     const KIND: Kind = Kind::Request;
-    /// Room for a request of 2 MiB with its head and header.
-    const FRAME_MAX: usize = 33 << 16;
+    /// Room for a request of 10.5 MiB, the most that a member can be set to accept, with its head and header.
+    const FRAME_MAX: usize = 169 << 16;
     /// Room for a configuration change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;
     /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user

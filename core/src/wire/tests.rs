@@ -228,7 +228,7 @@ fn each_invalid_head_has_its_own_error() {
 #[test]
 fn oversized_frame_is_rejected_by_reader_and_encoder() {
     let error = read_error::<ClientRequest>(&encode_head(2, 20, 100_000_000));
-    expect!["a frame of 100000040 bytes is over the limit of 2162688"].assert_eq(&error.to_string());
+    expect!["a frame of 100000040 bytes is over the limit of 11075584"].assert_eq(&error.to_string());
     let mut limited_reader = FrameReader::<ClientRequest>::new(99);
     let error = limited_reader.read(&mut encode_head(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });

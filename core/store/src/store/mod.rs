@@ -54,6 +54,13 @@ pub struct Limits {
     pub compacted_bytes_max: u64,
 }
 
+impl Limits {
+    /// The most that a member can be set to accept. A client does not know the member's own limits.
+    pub fn highest() -> Self {
+        Self { key_bytes_max: 10 << 20, value_bytes_max: 10 << 20, request_bytes_max: 21 << 19, ..Self::default() }
+    }
+}
+
 /// By default, keys, values and requests may be as large as in etcd.
 impl Default for Limits {
     fn default() -> Self {
