@@ -52,6 +52,8 @@ pub(crate) struct Exchange {
     call: Option<(&'static Method, Bytes)>,
     /// The state of a message that arrives in parts.
     encoder: Encoder,
+    /// JSON that is not in `parts` yet, and the length of its protobuf form.
+    text: (Vec<u8>, usize),
 }
 
 impl Exchange {
@@ -123,22 +125,30 @@ impl Exchange {
     /// Adds the next part of the call's reply to the response.
     pub fn send(&mut self, part: ReplyPart) {
         let Some((method, reply)) = &mut self.call else { return };
-        let length = part.len();
-        let mut text = Vec::new();
-        match part {
-            ReplyPart::Whole(message) if !method.is_server_streaming => return *reply = message,
-            // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
-            ReplyPart::Whole(message) => {
-                text.extend(b"{\"result\":");
-                method.encode(message, &mut text);
-                text.extend(b"}\n");
-            }
-            ReplyPart::First(part, total) => {
-                self.encoder = method.begin(total, &mut text);
-                self.encoder.encode(part, &mut text);
-            }
-            ReplyPart::Next(part) => self.encoder.encode(part, &mut text),
+        if let (ReplyPart::Whole(message), false) = (&part, method.is_server_streaming) {
+            return *reply = message.clone();
         }
+        let (text, length) = &mut self.text;
+        *length += part.len();
+        if method.is_server_streaming && text.is_empty() {
+            text.extend(b"{\"result\":");
+        }
+        match part {
+            ReplyPart::Whole(message) => method.encode(message, text),
+            ReplyPart::First(part, total) => {
+                self.encoder = method.begin(total, text);
+                self.encoder.encode(part, text);
+            }
+            ReplyPart::Next(part) => self.encoder.encode(part, text),
+        }
+        if method.is_server_streaming {
+            // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
+            if !self.encoder.is_complete() {
+                return;
+            }
+            text.extend(b"}\n");
+        }
+        let (text, length) = std::mem::take(&mut self.text);
         self.queue_head(response(StatusCode::OK, Bytes::new()).map(drop));
         self.parts.push_back((text.into(), length));
     }

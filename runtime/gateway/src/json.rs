@@ -130,6 +130,10 @@ struct OpenMessage {
 }
 
 impl Encoder {
+    pub fn is_complete(&self) -> bool {
+        self.open.is_empty()
+    }
+
     pub fn encode(&mut self, mut part: Bytes, text: &mut Vec<u8>) {
         let mut object = Vec::new();
         while let Some(message) = self.open.last_mut() {

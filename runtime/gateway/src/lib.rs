@@ -56,6 +56,7 @@ mod json;
 mod limits;
 mod services;
 mod sessions;
+mod shared_events;
 mod shared_replies;
 mod status;
 mod transport;

@@ -55,7 +55,8 @@ impl SharedReplies {
     fn find(&self, body: &[u8]) -> Option<Arc<Bytes>> {
         let is_similar =
             |cached: &Arc<Bytes>| cached.len() == body.len() && cached[..PREFIX_LENGTH] == body[..PREFIX_LENGTH];
-        self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|cached| cached[..] == *body)
+        let is_equal = |cached: &Arc<Bytes>| cached.as_ptr() == body.as_ptr() || cached[..] == *body;
+        self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(is_equal)
     }
 
     fn insert(&mut self, body: Bytes) -> Arc<Bytes> {

@@ -20,6 +20,8 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
 /// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
 const SMALL_REQUEST_BYTES: usize = 4 << 10;
+/// A message of up to this many bytes is sent in one piece, even if it could share a part with others.
+const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
@@ -151,14 +153,32 @@ impl Call {
 
     /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.
     pub async fn send(&self, message: &impl Message) {
+        self.send_with(message, Vec::new()).await;
+    }
+
+    /// Like [`Call::send`], for a message whose last fields are already encoded.
+    pub async fn send_with(&self, head: &impl Message, fields: Vec<Bytes>) {
+        let length = head.encoded_len() + fields.iter().map(Bytes::len).sum::<usize>();
         if self.inbox.borrow().has_backpressure() {
             self.record_limit("unread_bytes_max", true);
-            let length = message.encoded_len();
             self.charge_memory(length);
             self.wait_for_capacity().await;
             self.release_memory(length);
         }
-        self.reply(message);
+        if fields.is_empty() || length <= COPIED_BYTES_MAX {
+            let mut message = Vec::with_capacity(length);
+            head.encode(&mut message).expect("a vector has room");
+            fields.iter().for_each(|field| message.extend_from_slice(field));
+            self.reply_part(ReplyPart::Whole(message.into()));
+        } else {
+            self.reply_part(ReplyPart::First(head.encode_to_vec().into(), length));
+            fields.into_iter().for_each(|field| self.reply_part(ReplyPart::Next(field)));
+        }
+    }
+
+    /// The encoding of the events in `payload`. Calls `encode` unless another watch has just done so.
+    pub fn encoded_events(&self, payload: &Bytes, encode: impl FnOnce(&Bytes) -> Bytes) -> Bytes {
+        self.shared.borrow_mut().events.get_or_encode(payload, encode)
     }
 
     /// Waits until the client has read enough of a stream for the call to send more.

@@ -6,6 +6,7 @@ use crate::{
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
     sessions::Sessions,
+    shared_events::SharedEvents,
     status::MemberStatus,
     transport::ReplyPart,
     version::Version,
@@ -49,6 +50,7 @@ pub(super) struct Shared {
     pub timers: BTreeSet<(Time, CallId)>,
     pub outputs: Vec<CallOutput>,
     pub long_replies: LongReplies,
+    pub events: SharedEvents,
 }
 
 impl Shared {
@@ -66,6 +68,7 @@ impl Shared {
             timers: BTreeSet::new(),
             outputs: Vec::new(),
             long_replies: LongReplies::default(),
+            events: SharedEvents::default(),
         }
     }
 

@@ -217,7 +217,10 @@ impl Stream {
         let (prefix, message) = match part {
             ReplyPart::Whole(message) => (grpc::prefix(message.len()), message),
             ReplyPart::First(head, length) => (grpc::prefix(length), head),
-            ReplyPart::Next(part) => return self.unsent_parts.push_back(part),
+            ReplyPart::Next(part) => {
+                let (header, body) = shared.split(part);
+                return self.unsent_parts.extend([header.into(), body]);
+            }
         };
         if message.len() <= COALESCE_MAX {
             self.unsent_parts.push_back(Bytes::from([&prefix, &message[..]].concat()));

@@ -426,20 +426,30 @@ impl StreamWatch {
 async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], wants_fragments: bool) {
     let (mut events, mut size) = (Vec::new(), 0);
     for payload in payloads {
-        for event in List::<Event<'_>>::new(payload).items() {
-            let event = event_of(payload, &event);
-            if wants_fragments && size >= call.limits().fragment_bytes {
+        let mut encoded = call.encoded_events(payload, encode_events);
+        let mut end = if wants_fragments { 0 } else { encoded.len() };
+        while end < encoded.len() {
+            if size >= call.limits().fragment_bytes {
                 call.record_limit("fragment_bytes", true);
-                call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
-                size = 0;
+                events.extend((end > 0).then(|| encoded.split_to(end)));
+                call.send_with(&WatchResponse { fragment: true, ..base.clone() }, std::mem::take(&mut events)).await;
+                (size, end) = (0, 0);
             }
-            size += event.encoded_len();
-            events.push(event);
+            // The number of the field takes one byte.
+            let length = prost::decode_length_delimiter(&encoded[end + 1..]).expect("the gateway encoded the event");
+            (size, end) = (size + length, end + 1 + prost::length_delimiter_len(length) + length);
         }
+        events.push(encoded);
     }
     if !events.is_empty() {
-        call.send(&WatchResponse { events, ..base.clone() }).await;
+        call.send_with(base, events).await;
     }
+}
+
+/// The encoding of a response that has only these events.
+fn encode_events(payload: &Bytes) -> Bytes {
+    let events = List::<Event<'_>>::new(payload).items().map(|event| event_of(payload, &event)).collect();
+    WatchResponse { events, ..Default::default() }.encode_to_vec().into()
 }
 
 /// An event in etcd's form. A deletion has only the key and its revision.

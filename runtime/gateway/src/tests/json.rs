@@ -206,3 +206,13 @@ fn requests_have_limits_in_size_and_time() {
     client.send("P");
     assert_eq!(deadline(&client), Some(Span::secs(10)));
 }
+
+#[test]
+fn a_long_event_is_one_line() {
+    let mut client = JsonClient::new();
+    client.world.put("a", &"\0".repeat(6000));
+    let (_, body) = client.post("/v3/watch", "", r#"{"create_request": {"key": "YQ==", "start_revision": 2}}"#);
+    let line = body.lines().rfind(|line| line.starts_with('{')).unwrap();
+    let response: Value = serde_json::from_str(line).unwrap();
+    assert_eq!(response["result"]["events"][0]["kv"]["value"], "A".repeat(8000));
+}
