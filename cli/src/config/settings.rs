@@ -139,6 +139,9 @@ settings! {
     clients_memory: size().within(4 << 20.., "a size of at least \"4MiB\"").optional() => file.clients_memory;
     /// The idle timeout of the native protocol: a connection without traffic for this long is closed. Zero means never.
     clients_idle: duration() => file.limits.idle;
+    /// The most calls of etcd clients in progress, for each of `threads`. A stream of watches or keep-alives is one
+    /// call.
+    calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
     /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may have
     /// 512 KiB more. Set it on all members.
     max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")

@@ -3,6 +3,7 @@
 //! Clients compare the whole text of an error, so these texts must not change.
 
 pub(crate) use crate::code::Code;
+use crate::refusals::{Limit, REFUSALS_METRIC};
 use bytes::Bytes;
 use iosdb_core::{
     Revision,
@@ -13,38 +14,57 @@ use iosdb_store::ExecutionError;
 use std::borrow::Cow;
 
 /// The reason why a call has failed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Eq, Debug)]
 pub(crate) struct Error {
     pub code: Code,
     pub text: Cow<'static, str>,
+    /// The limit that the call has reached.
+    pub limit: Option<Limit>,
+}
+
+/// Errors are equal if a client cannot tell them apart. etcd has the same error for several limits.
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        self.code == other.code && self.text == other.text
+    }
 }
 
 impl Error {
     const fn new(code: Code, text: &'static str) -> Self {
-        Self { code, text: Cow::Borrowed(text) }
+        Self { code, text: Cow::Borrowed(text), limit: None }
     }
 
     pub fn with_text(code: Code, text: impl Into<String>) -> Self {
-        Self { code, text: Cow::Owned(text.into()) }
+        Self { code, text: Cow::Owned(text.into()), limit: None }
     }
 
-    pub fn reply_too_long(limit: usize) -> Self {
-        let limit = limit >> 20;
-        Self::with_text(
-            ResourceExhausted,
-            format!("the reply has more than {limit} MiB; set a limit to read fewer keys at once"),
-        )
+    /// Names the limit that is the cause. The text stays as it is, because clients compare it.
+    pub const fn at(mut self, limit: Limit) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
+    /// An error that etcd does not have, so its text is free to name the limit and the metric.
+    pub fn beyond(code: Code, limit: Limit, what: impl std::fmt::Display) -> Self {
+        Self::with_text(code, format!("limit `{}` in `{REFUSALS_METRIC}`: {what}", limit.name())).at(limit)
+    }
+
+    pub fn reply_too_long(limit: Limit, bytes_max: usize) -> Self {
+        let what = format!("the reply needs more than {} MiB; set a limit to read fewer keys at once", bytes_max >> 20);
+        Self::beyond(ResourceExhausted, limit, what)
     }
 
     /// The error for a write that has taken effect, but whose results cannot be read. Like a timeout, it does not say
     /// that nothing was written.
     pub fn results_lost(cause: &Error) -> Self {
-        Self::with_text(Unavailable, format!("the request was executed, but its results are lost: {}", cause.text))
+        let text = format!("the request was executed, but its results are lost: {}", cause.text);
+        Self { limit: cause.limit, ..Self::with_text(Unavailable, text) }
     }
 
     /// The error for a message with more than `limit` bytes.
     pub fn message_too_long(length: usize, limit: usize) -> Self {
         Self::with_text(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
+            .at(Limit::MaxRequestBytes)
     }
 }
 
@@ -55,7 +75,7 @@ pub(crate) const KEY_NOT_FOUND: Error = Error::new(InvalidArgument, "etcdserver:
 pub(crate) const VALUE_PROVIDED: Error = Error::new(InvalidArgument, "etcdserver: value is provided");
 pub(crate) const LEASE_PROVIDED: Error = Error::new(InvalidArgument, "etcdserver: lease is provided");
 pub(crate) const TOO_MANY_OPERATIONS: Error =
-    Error::new(InvalidArgument, "etcdserver: too many operations in txn request");
+    Error::new(InvalidArgument, "etcdserver: too many operations in txn request").at(Limit::MaxTxnOps);
 pub(crate) const DUPLICATE_KEY: Error = Error::new(InvalidArgument, "etcdserver: duplicate key given in txn request");
 pub(crate) const BAD_SORT: Error = Error::new(InvalidArgument, "etcdserver: invalid sort option");
 pub(crate) const REQUEST_TOO_LARGE: Error = Error::new(InvalidArgument, "etcdserver: request is too large");
@@ -112,7 +132,7 @@ impl From<ExecutionError> for Error {
             ExecutionError::LeaseExists(_) => LEASE_EXISTS,
             ExecutionError::Compacted(_) => COMPACTED,
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
-            ExecutionError::TooLarge => REQUEST_TOO_LARGE,
+            ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
                 Error::with_text(Code::Internal, error.to_string())
             }
@@ -124,9 +144,10 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotLeader { .. } | Refusal::NotReady => NO_LEADER,
-            Refusal::Overloaded { .. } => TOO_MANY_REQUESTS,
-            Refusal::TooLarge { .. } => REQUEST_TOO_LARGE,
-            Refusal::Full { .. } | Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
+            Refusal::Overloaded { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
+            Refusal::TooLarge { .. } => REQUEST_TOO_LARGE.at(Limit::MaxRequestBytes),
+            Refusal::Full { .. } => NO_SPACE.at(Limit::MaxStateBytes),
+            Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
             Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Refusal::Compacted { .. } => COMPACTED,
             Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
@@ -139,7 +160,7 @@ impl From<Refusal> for Error {
 impl From<WhyNotDone> for Error {
     fn from(why: WhyNotDone) -> Self {
         match why {
-            WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS,
+            WhyNotDone::QueueFull { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
             WhyNotDone::Refused(refusal) | WhyNotDone::Deadline { last: Some(refusal) } => refusal.into(),
             WhyNotDone::Deadline { last: None } => TIMED_OUT,
             WhyNotDone::OtherCluster(_) | WhyNotDone::Closed => STOPPED,

@@ -7,6 +7,7 @@ use crate::{
     browsers::{self, AllowedHosts},
     error::{self, Code, Error},
     json::{self, Encoder, Method},
+    refusals::Limit,
     transport::{Event, ReplyPart},
 };
 use bytes::Bytes;
@@ -95,7 +96,11 @@ impl Exchange {
 
     /// Refuses a request whose body is longer than `max`.
     pub fn refuse_long_body(&mut self, max: usize) {
-        let why = Error::with_text(Code::InvalidArgument, format!("a body may have at most {max} bytes"));
+        let what = format!("a body may have at most {max} bytes");
+        let why = match max {
+            MONITORING_BODY_MAX => Error::with_text(Code::InvalidArgument, what),
+            _ => Error::beyond(Code::InvalidArgument, Limit::MaxRequestBytes, what),
+        };
         self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
     }
 

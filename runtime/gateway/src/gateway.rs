@@ -9,6 +9,7 @@ use crate::{
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     limits::{Limits, ReachedLimits},
+    refusals::{Limit, Refusals},
     services,
     sessions::StoreRequest,
     shared_replies::SharedReplies,
@@ -252,6 +253,11 @@ impl Gateway {
     /// Number of calls refused for overload, by the gateway or by the cluster.
     pub fn refused_calls(&self) -> u64 {
         self.refused_calls
+    }
+
+    /// Calls, watches and requests that have failed at a limit.
+    pub fn refusals(&self) -> Refusals {
+        self.reached_limits.refusals()
     }
 
     pub fn call_counts(&self) -> &CallCounts {
@@ -508,7 +514,13 @@ impl Gateway {
                     request,
                 });
             }
-            Event::Responded(status) => *self.response_counts.entry(status.as_u16()).or_default() += 1,
+            Event::Refused(limit) => self.reached_limits.count_refusal(limit),
+            Event::Responded(status) => {
+                *self.response_counts.entry(status.as_u16()).or_default() += 1;
+                if status == http::StatusCode::PAYLOAD_TOO_LARGE && self.scope(connection) != Scope::Monitoring {
+                    self.reached_limits.count_refusal(Limit::MaxRequestBytes);
+                }
+            }
         }
     }
 
@@ -524,10 +536,10 @@ impl Gateway {
         let started = self.call_counts.start(path);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.reached_limits.record("calls_max", self.calls.len() >= self.limits.calls_max)
-            || (scope == Scope::Surplus && !is_probe())
-        {
-            error::TOO_MANY_REQUESTS
+        } else if self.reached_limits.record("calls_max", self.calls.len() >= self.limits.calls_max) {
+            error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
+        } else if scope == Scope::Surplus && !is_probe() {
+            error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
         } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
         } else if let Some(serve) = services::find(path) {
@@ -545,6 +557,9 @@ impl Gateway {
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {
         self.refused_calls += u64::from(result == Err(error::TOO_MANY_REQUESTS));
+        if let Err(error::Error { limit: Some(limit), .. }) = result {
+            self.reached_limits.count_refusal(limit);
+        }
         if let Some(protocol) = self.protocol_mut(stream.connection) {
             protocol.finish(stream.number, result);
             self.active_connections.insert(stream.connection);

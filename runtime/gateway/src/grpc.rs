@@ -1,6 +1,9 @@
 //! The parts of gRPC that are the same for servers and clients: message prefixes, gzip, and error texts.
 
-use crate::error::{self, Code, Error};
+use crate::{
+    error::{self, Code, Error},
+    refusals::Limit,
+};
 use flate2::bufread::GzDecoder;
 use std::io::Read;
 
@@ -43,7 +46,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
         Ok(length) if length <= limit => Ok(()),
         Ok(_) => {
             let text = format!("grpc: received message after decompression larger than max {limit}");
-            Err(Error::with_text(Code::ResourceExhausted, text))
+            Err(Error::with_text(Code::ResourceExhausted, text).at(Limit::MaxRequestBytes))
         }
         Err(why) => {
             Err(Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {why}")))

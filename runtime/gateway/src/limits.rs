@@ -1,6 +1,9 @@
 //! The limits of a gateway.
 
-use crate::transport::{MESSAGE_MAX, OUTPUT_MAX};
+use crate::{
+    refusals::{Limit, Refusals},
+    transport::{MESSAGE_MAX, OUTPUT_MAX},
+};
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
@@ -65,20 +68,32 @@ impl Default for Limits {
     }
 }
 
-/// The names of the fields of [`Limits`] at which a gateway has split, deferred or refused work. Clones share one set.
+/// The limits that a gateway has reached. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReachedLimits(Rc<RefCell<BTreeSet<&'static str>>>);
+pub(crate) struct ReachedLimits {
+    /// The names of the fields of [`Limits`] at which work was split, deferred or refused.
+    fields: Rc<RefCell<BTreeSet<&'static str>>>,
+    refusals: Rc<RefCell<Refusals>>,
+}
 
 impl ReachedLimits {
     /// Records the limit `name` if `is_reached` is set. Returns `is_reached`.
     pub fn record(&self, name: &'static str, is_reached: bool) -> bool {
         if is_reached {
-            self.0.borrow_mut().insert(name);
+            self.fields.borrow_mut().insert(name);
         }
         is_reached
     }
 
     pub fn take(&self) -> BTreeSet<&'static str> {
-        self.0.take()
+        self.fields.take()
+    }
+
+    pub fn count_refusal(&self, limit: Limit) {
+        self.refusals.borrow_mut()[limit as usize] += 1;
+    }
+
+    pub fn refusals(&self) -> Refusals {
+        *self.refusals.borrow()
     }
 }

@@ -4,7 +4,7 @@
 //! replies are queued, or the socket accepts data, [`Protocol::advance`] polls the library until it makes no more
 //! progress.
 
-use crate::{error::Error, shared_replies::SharedReplies};
+use crate::{error::Error, refusals::Limit, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -66,6 +66,8 @@ pub(crate) enum Event {
     Cancel {
         stream: u32,
     },
+    /// The transport has refused a message at this limit.
+    Refused(Limit),
     /// The transport has taken this many bytes of the call's queued replies.
     ReplyConsumed {
         stream: u32,

@@ -71,6 +71,8 @@ pub struct ClientLimits {
     pub connections: usize,
     /// Maximum bytes held for all connections together: incomplete requests, and unsent responses.
     pub memory: usize,
+    /// Maximum number of calls of etcd clients in progress, including streams, for each thread.
+    pub calls: usize,
     /// A native connection with no request or response for this long is closed; zero means never.
     pub idle: Span,
     /// Maximum bytes of a value: etcd's `--max-request-bytes`. The store has its own copy of this limit.
@@ -87,6 +89,7 @@ impl Default for ClientLimits {
         Self {
             connections: 16_384,
             memory: 1 << 30,
+            calls: Limits::default().calls_max,
             idle: Span::secs(3600),
             request_bytes: 3 << 19,
             transaction_operations: 128,
@@ -123,6 +126,8 @@ impl ClientLimits {
     pub(crate) fn of_gateway(&self) -> Limits {
         Limits {
             reply_bytes_max: (self.memory / 4).min(1 << 30),
+            calls_max: self.calls,
+            inbox_bytes_max: (self.memory / 64).max(Limits::default().inbox_bytes_max),
             request_memory_max: self.memory / 2,
             message_bytes_max: self.message_bytes(),
             transaction_operations_max: self.transaction_operations,

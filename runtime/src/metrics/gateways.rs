@@ -2,7 +2,7 @@
 //! threads publish copies here, and a scrape adds them up.
 
 use super::{Counter, Family, Gauge, Registry};
-use iosdb_gateway::{CallCounts, CompactionCause, Gateway};
+use iosdb_gateway::{CallCounts, CompactionCause, Gateway, Limit, REFUSALS_METRIC, Refusals};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
@@ -15,6 +15,7 @@ struct Counts {
     watches: u64,
     responses: BTreeMap<u16, u64>,
     compactions: [u64; CAUSES.len()],
+    refusals: Refusals,
     reload_failures: u64,
     calls: CallCounts,
 }
@@ -27,6 +28,7 @@ pub(crate) struct GatewayMetrics {
     watches: Gauge,
     responses: Family<[(&'static str, u16); 1], Counter>,
     compactions: Family<[(&'static str, &'static str); 1], Counter>,
+    refusals: Family<[(&'static str, &'static str); 1], Counter>,
     reload_failures: Counter,
 }
 
@@ -41,6 +43,11 @@ impl GatewayMetrics {
             compactions: metrics.declare(
                 "ios_automatic_compactions_total",
                 "Compactions by this member. With the cause `memory`, the history is shorter than `history_time`",
+                Family::default(),
+            ),
+            refusals: metrics.declare(
+                REFUSALS_METRIC,
+                "Calls and watches of etcd clients that have failed at a limit. Most labels are the names of settings",
                 Family::default(),
             ),
             reload_failures: metrics.counter(
@@ -61,6 +68,7 @@ impl GatewayMetrics {
             watches: gateway.watches() as u64,
             responses: gateway.responses().clone(),
             compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
+            refusals: gateway.refusals(),
             reload_failures,
             calls: gateway.call_counts().clone(),
         };
@@ -81,6 +89,9 @@ impl GatewayMetrics {
         }
         for (position, (name, _)) in CAUSES.into_iter().enumerate() {
             store(&self.compactions.get_or_create(&[("cause", name)]), sum(&|counts| counts.compactions[position]));
+        }
+        for (position, limit) in Limit::ALL.into_iter().enumerate() {
+            store(&self.refusals.get_or_create(&[("limit", limit.name())]), sum(&|counts| counts.refusals[position]));
         }
         let mut calls = CallCounts::default();
         threads.values().for_each(|counts| calls.add(&counts.calls));

@@ -9,6 +9,7 @@ use crate::{
     ids::CallId,
     limits::Limits,
     messages::etcdserverpb::ResponseHeader,
+    refusals::Limit,
     status::{MemberStatus, member_id},
     transport::ReplyPart,
     version::Version,
@@ -86,7 +87,7 @@ impl Call {
         let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
         if request.len() > SMALL_REQUEST_BYTES {
             if self.inbox.borrow().memory.total() > self.limits().request_memory_max {
-                return Err(error::TOO_MANY_REQUESTS);
+                return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
             }
             self.charge_memory(request.len());
         }
@@ -195,12 +196,17 @@ impl Call {
         self.shared.borrow().reached_limits.record(name, is_reached)
     }
 
+    /// Counts a refusal that does not end the call.
+    pub fn count_refusal(&self, limit: Limit) {
+        self.shared.borrow().reached_limits.count_refusal(limit);
+    }
+
     /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.
     pub fn charge_reply(&self, bytes: usize) -> Result<(), Error> {
         self.charge_memory(bytes);
         let limit = self.limits().reply_bytes_max;
         let is_too_long = self.record_limit("reply_bytes_max", self.inbox.borrow().memory.bytes > limit);
-        if is_too_long { Err(Error::reply_too_long(limit)) } else { Ok(()) }
+        if is_too_long { Err(Error::reply_too_long(Limit::ClientsMemory, limit)) } else { Ok(()) }
     }
 
     /// Counts `bytes`, which the call buffers for a later message, toward its memory until [`Call::release_memory`].

@@ -1,9 +1,10 @@
-//! Limits the number of long ranges in progress. Each holds a few pages, so further ranges wait their turn.
+//! Limits the number of long replies in progress. Each holds a few pages, so further ones wait their turn.
 
 use super::{call::Call, state::Shared};
 use crate::{
     error::{self, Error},
     ids::CallId,
+    refusals::Limit,
 };
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, future::poll_fn, rc::Rc, task::Poll};
@@ -50,7 +51,7 @@ impl LongReply {
         let deadline = call.now() + WAIT_TIMEOUT;
         poll_fn(|_| match self.is_granted() {
             true => Poll::Ready(Ok(())),
-            false if call.is_due(deadline) => Poll::Ready(Err(error::TOO_MANY_REQUESTS)),
+            false if call.is_due(deadline) => Poll::Ready(Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory))),
             false => Poll::Pending,
         })
         .await

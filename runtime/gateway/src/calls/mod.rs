@@ -25,6 +25,7 @@ use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
+    refusals::Limit,
     sessions::{StoreRequest, is_of_session, watch_connection},
     status::MemberStatus,
     version::Version,
@@ -208,7 +209,7 @@ impl Calls {
         task.inbox.borrow_mut().push(event);
         let is_overflowing = task.inbox.borrow().message_bytes > self.shared.borrow().limits.inbox_bytes_max;
         if self.shared.borrow().reached_limits.record("inbox_bytes_max", is_overflowing) {
-            return self.end(call, Err(error::TOO_MANY_REQUESTS));
+            return self.end(call, Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory)));
         }
         self.ready.push_back(call);
     }

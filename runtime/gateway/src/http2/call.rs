@@ -148,6 +148,7 @@ impl Stream {
         self.body = None;
         self.buffer = BytesMut::new();
         self.unsent_parts.clear();
+        events.extend(error.limit.map(Event::Refused));
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
     }
@@ -262,7 +263,7 @@ impl Stream {
         let mut status = HeaderMap::new();
         match result {
             Ok(()) => _ = status.insert("grpc-status", HeaderValue::from_static("0")),
-            Err(Error { code, text }) => {
+            Err(Error { code, text, .. }) => {
                 status.insert("grpc-status", HeaderValue::from(code as u32));
                 let text = HeaderValue::try_from(grpc::percent_encoded(&text))
                     .expect("percent-encoded text is printable ASCII");

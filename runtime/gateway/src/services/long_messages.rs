@@ -4,7 +4,7 @@
 //! are read twice: once to measure them, and once to send them as fast as the client reads.
 
 use super::long_ranges::Pages;
-use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, transport::ReplyPart};
+use crate::{calls::Call, error::Error, grpc, messages::mvccpb::KeyValue, refusals::Limit, transport::ReplyPart};
 use iosdb_core::LeaseId;
 use prost::{
     Message,
@@ -141,5 +141,5 @@ impl LongMessage {
 }
 
 fn check_length(length: usize) -> Result<(), Error> {
-    if length > grpc::LENGTH_MAX { Err(Error::reply_too_long(grpc::LENGTH_MAX)) } else { Ok(()) }
+    if length > grpc::LENGTH_MAX { Err(Error::reply_too_long(Limit::ReplyBytes, grpc::LENGTH_MAX)) } else { Ok(()) }
 }

@@ -12,7 +12,7 @@
 use super::{decode, key_value, keys};
 use crate::{
     calls::{Call, CallEvent},
-    error::{self, Error},
+    error::{self, Code, Error},
     ids::RequestId,
     messages::{
         etcdserverpb::{
@@ -21,6 +21,7 @@ use crate::{
         },
         mvccpb::{self, event::EventType},
     },
+    refusals::Limit,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -255,7 +256,9 @@ impl WatchStream<'_> {
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.limits().reply_bytes_max {
             self.call.record_limit("reply_bytes_max", true);
             let (revision, limit) = (watch.next_revision, self.call.limits().reply_bytes_max >> 20);
-            let cancel_reason = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
+            let what = format!("the events of revision {revision} have more than {limit} MiB; raise `memory`");
+            let cancel_reason = Error::beyond(Code::ResourceExhausted, Limit::ClientsMemory, what).text.into_owned();
+            self.call.count_refusal(Limit::ClientsMemory);
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
         if next > watch.next_revision && !watch.parts.is_empty() {
@@ -300,7 +303,10 @@ impl WatchStream<'_> {
                 compact_revision: oldest.0.cast_signed(),
                 ..Default::default()
             },
-            Refusal::Overloaded { .. } => with_reason(error::TOO_MANY_REQUESTS.text.into_owned()),
+            Refusal::Overloaded { .. } => {
+                self.call.count_refusal(Limit::Overload);
+                with_reason(error::TOO_MANY_REQUESTS.text.into_owned())
+            }
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;

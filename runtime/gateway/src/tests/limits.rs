@@ -2,7 +2,7 @@
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
-    Code, Limits,
+    Code, Limit, Limits,
     client::Client,
     messages::etcdserverpb::{
         PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
@@ -109,7 +109,8 @@ fn oversized_reply_fails_only_its_call() {
     world.set_limits(Limits { reply_bytes_max: 2 * MIB, ..Limits::default() });
     (0..10).for_each(|number| put(&mut world, &number.to_string(), MIB));
     let range = |end: &str| RangeRequest { key: bytes("0"), range_end: bytes(end), ..Default::default() };
-    let too_long = "the reply has more than 2 MiB; set a limit to read fewer keys at once";
+    let too_long = "limit `clients_memory` in `ios_limit_refusals_total`: the reply needs more than 2 MiB; \
+                    set a limit to read fewer keys at once";
     let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..range("\0") };
     assert_eq!(world.range(&by_value), failure(Code::ResourceExhausted, too_long), "it is sorted in memory");
     let operation =
@@ -149,4 +150,21 @@ fn large_requests_are_refused_while_others_fill_the_memory_for_requests() {
     let calls = [MIB, 5000, 1000].map(&mut start_put);
     let refused = Some((Code::ResourceExhausted, "etcdserver: too many requests".to_owned()));
     assert_eq!(calls.each_ref().map(|call| call.failure()), [None, refused, None]);
+}
+
+#[test]
+fn refusals_are_counted_by_their_limit() {
+    let mut world = World::new();
+    world.set_limits(Limits { calls_max: 1, transaction_operations_max: 0, ..Limits::default() });
+    let put = |length| PutRequest { key: bytes("a"), value: vec![0; length].into(), ..Default::default() };
+    for length in [7 * MIB / 4, 2 * MIB] {
+        assert!(world.call::<PutResponse>("/etcdserverpb.KV/Put", &put(length)).is_err());
+    }
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put(1))) }];
+    assert!(world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &TxnRequest { success, ..Default::default() }).is_err());
+    let _stream = world.open("/etcdserverpb.Watch/Watch", &[]);
+    world.run();
+    assert!(world.call::<PutResponse>("/etcdserverpb.KV/Put", &put(1)).is_err());
+    let counts = Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.refusals()).filter(|(_, count)| *count > 0);
+    assert_eq!(counts.collect::<Vec<_>>(), [("calls_max", 1), ("max_request_bytes", 2), ("max_txn_ops", 1)]);
 }

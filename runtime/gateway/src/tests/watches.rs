@@ -279,7 +279,8 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
         assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
         let response: WatchResponse = stream.next(&mut world).unwrap();
         let with_prev_kv = response.events.iter().filter(|event| event.prev_kv.is_some()).count();
-        let reason = "the events of revision 14 have more than 4 MiB; raise `memory`";
+        let reason = "limit `clients_memory` in `ios_limit_refusals_total`: \
+                      the events of revision 14 have more than 4 MiB; raise `memory`";
         let expected = if is_served { (12, false, "") } else { (0, true, reason) };
         assert_eq!((with_prev_kv, response.canceled, &*response.cancel_reason), expected);
     }
