@@ -269,8 +269,8 @@ impl Gateway {
         self.reached_limits.take()
     }
 
-    /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total by closing
-    /// connections.
+    /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver limits this total with
+    /// [`Gateway::shed`], and by closing connections.
     pub fn memory(&self) -> usize {
         self.connection_memory + self.calls.memory()
     }
@@ -282,6 +282,40 @@ impl Gateway {
             *shares.entry(stream.connection).or_default() += self.calls.memory_of(*call);
         }
         shares
+    }
+
+    /// Ends the streams of a connection that hold the most memory, until they have freed at least `bytes`. Returns how
+    /// much they have freed. Ends none if all of them together hold less than `held_min`.
+    pub fn shed(&mut self, connection: ConnectionId, bytes: usize, held_min: usize) -> Option<usize> {
+        let mut streams = self.protocol(connection)?.abortable_streams();
+        for (number, held) in &mut streams {
+            let call = self.call_by_stream.get(&StreamId { connection, number: *number });
+            *held += call.map_or(0, |call| self.calls.memory_of(*call));
+        }
+        if streams.iter().map(|(_, held)| held).sum::<usize>() < held_min {
+            return None;
+        }
+        streams.sort_unstable_by_key(|(number, held)| (*held, *number));
+        // The call may have written, so the code must not say that it was refused.
+        let what = "the memory for clients is used up, and this call holds the most";
+        let error = error::Error::beyond(error::Code::Unavailable, Limit::ClientsMemory, what);
+        let (protocol, mut events, mut freed) = (self.protocol_mut(connection)?, Vec::new(), 0);
+        while freed < bytes
+            && let Some((number, held)) = streams.pop()
+        {
+            protocol.abort(number, error.clone(), &mut events);
+            freed += held;
+        }
+        events.into_iter().for_each(|event| self.handle(connection, event));
+        self.update_memory(connection);
+        self.active_connections.insert(connection);
+        Some(freed)
+    }
+
+    fn update_memory(&mut self, id: ConnectionId) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
+        self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
     }
 
     /// Takes the requests that the driver has to answer. It must eventually answer each one.
@@ -441,8 +475,7 @@ impl Gateway {
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
             self.connections_to_decompress.insert(id);
         }
-        let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
-        self.connection_memory = self.connection_memory - std::mem::replace(&mut connection.memory, memory) + memory;
+        self.update_memory(id);
         self.connections_with_output.insert(id);
         for event in events {
             self.handle(id, event);

@@ -128,6 +128,14 @@ pub(crate) trait Protocol {
     /// Bytes held for this connection.
     fn buffered_bytes(&self) -> usize;
 
+    /// The streams that can be aborted while the connection stays, each with its part of [`Protocol::buffered_bytes`].
+    fn abortable_streams(&self) -> Vec<(u32, usize)> {
+        Vec::new()
+    }
+
+    /// Ends one of [`Protocol::abortable_streams`] at once, and discards its buffers.
+    fn abort(&mut self, _stream: u32, _error: Error, _events: &mut Vec<Event>) {}
+
     /// Starts a graceful shutdown: refuses new calls, and notifies the client.
     fn stop(&mut self);
 

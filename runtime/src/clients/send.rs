@@ -75,7 +75,7 @@ impl Clients {
         }
         unsent.clear();
         self.unsent = unsent;
-        for id in self.table.evictions_for_memory(&self.gateway) {
+        for id in self.table.evictions_for_memory(&mut self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this one holds the most", inputs);
         }
     }

@@ -16,7 +16,8 @@
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! queue up; when they reach [`QUEUE_MAX`] bytes, its connection is closed. After each loop iteration, all connections
-//! together hold at most [`ClientLimits::memory`]. If they hold more, those that hold the most memory are closed.
+//! together hold at most [`ClientLimits::memory`]. If they hold more, the one that holds the most loses its largest
+//! HTTP/2 streams. It is closed if it has none, or if they hold less than half of its memory.
 
 use super::{
     connection::{Connection, Protocol},
@@ -399,8 +400,8 @@ impl Table {
         Ok(())
     }
 
-    /// The connections to close so that the others fit into the memory budget.
-    pub(super) fn evictions_for_memory(&mut self, gateway: &Gateway) -> Vec<ConnectionId> {
+    /// Ends streams, and returns the connections to close, so that the others fit into the memory budget.
+    pub(super) fn evictions_for_memory(&mut self, gateway: &mut Gateway) -> Vec<ConnectionId> {
         let mut excess = (self.memory + gateway.memory()).saturating_sub(self.limits.memory);
         if excess == 0 {
             return Vec::new();
@@ -416,10 +417,17 @@ impl Table {
         let mut holders: BinaryHeap<_> = holders.filter(|(_, bytes, _)| *bytes > 0).collect();
         let mut to_close = Vec::new();
         while excess > 0
-            && let Some((_, bytes, id)) = holders.pop()
+            && let Some((is_monitoring, bytes, id)) = holders.pop()
         {
-            excess = excess.saturating_sub(bytes);
-            to_close.push(id);
+            // After half of its memory, another connection may hold the most.
+            let half = bytes.div_ceil(2);
+            let freed = if is_monitoring { None } else { gateway.shed(id, excess.min(half), half) };
+            excess = excess.saturating_sub(freed.unwrap_or(bytes));
+            match freed {
+                Some(freed) if freed < bytes => holders.push((false, bytes - freed, id)),
+                Some(_) => {}
+                None => to_close.push(id),
+            }
         }
         self.refusals.out_of_memory += to_close.len() as u64;
         to_close

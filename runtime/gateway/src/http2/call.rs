@@ -144,7 +144,7 @@ impl Stream {
     }
 
     /// Ends the call with an error, and discards its buffers.
-    fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
+    pub fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
         self.buffer = BytesMut::new();
         self.unsent_parts.clear();

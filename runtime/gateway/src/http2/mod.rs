@@ -218,6 +218,22 @@ impl Protocol for Http2Connection {
         self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + stream_bytes.sum::<usize>()
     }
 
+    fn abortable_streams(&self) -> Vec<(u32, usize)> {
+        let calls = self.calls.iter().filter(|(_, call)| !call.has_ended());
+        let calls = calls.map(|(number, call)| (*number, call.buffered_bytes()));
+        let plain = self.plain.iter().map(|(number, plain)| (*number, plain.buffered_bytes()));
+        calls.chain(plain).map(|(number, bytes)| (number, STREAM_OVERHEAD_BYTES + bytes)).collect()
+    }
+
+    fn abort(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
+        if let Some(call) = self.calls.get_mut(&stream) {
+            call.cancel(stream, error, events);
+        } else if let Some(plain) = self.plain.remove(&stream) {
+            plain.reset();
+            events.extend(error.limit.map(Event::Refused).into_iter().chain([Event::Cancel { stream }]));
+        }
+    }
+
     fn stop(&mut self) {
         if let ConnectionPhase::Open(connection) = &mut self.phase {
             connection.graceful_shutdown();

@@ -109,6 +109,11 @@ impl Stream {
         events.push(Event::Cancel { stream });
     }
 
+    /// Ends the stream without a response, or without the rest of it.
+    pub fn reset(mut self) {
+        self.responder.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
+    }
+
     /// The request, if it is complete and waits for [`Stream::serve`].
     pub fn waiting_request(&self) -> Option<&Request<Vec<u8>>> {
         self.request.as_ref().filter(|_| self.body.is_none())

@@ -168,3 +168,22 @@ fn refusals_are_counted_by_their_limit() {
     let counts = Limit::ALL.map(Limit::name).into_iter().zip(world.gateway.refusals()).filter(|(_, count)| *count > 0);
     assert_eq!(counts.collect::<Vec<_>>(), [("calls_max", 1), ("max_request_bytes", 2), ("max_txn_ops", 1)]);
 }
+
+#[test]
+fn shedding_ends_the_largest_stream_with_an_error_and_keeps_the_others() {
+    let mut world = World::new();
+    put(&mut world, "a", MIB);
+    put(&mut world, "b", MIB);
+    world.client = Client::with_windows("http://h:2379", 1 << 16, 1 << 20);
+    world.set_limits(Limits::default());
+    let (mut greedy, mut modest) = (world.open("/etcdserverpb.KV/Range", &[]), world.open("/etcdserverpb.KV/Put", &[]));
+    greedy.send(&RangeRequest { key: bytes("a"), range_end: bytes("c"), ..Default::default() });
+    world.run();
+    assert_eq!(world.gateway.shed(CONNECTION, 1, 9 * MIB), None);
+    assert!(world.gateway.shed(CONNECTION, 1, 1) > Some(MIB / 2) && memory(&world) < MIB / 8);
+    assert_eq!(greedy.next::<PutResponse>(&mut world), None);
+    let (code, text) = greedy.failure().unwrap();
+    assert!(code == Code::Unavailable && text.starts_with("limit `clients_memory`"), "{text}");
+    modest.send(&PutRequest { key: bytes("c"), ..Default::default() });
+    assert!(modest.next::<PutResponse>(&mut world).is_some());
+}

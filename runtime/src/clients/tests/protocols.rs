@@ -206,3 +206,27 @@ fn surplus_connection_evicts_one_that_has_become_idle() {
     surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     fixture.turn_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
 }
+
+#[test]
+fn a_stream_that_uses_up_the_memory_ends_without_its_connection() {
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    // `:method: POST`, `:scheme: http`, the path and the content type.
+    let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x0f\x10\x10application/grpc";
+    let mut fixture = Fixture::with(ClientLimits { memory: 40_000, ..ClientLimits::default() });
+    let (mut socket, _) = fixture.exchange(HTTP2, 99);
+    socket.write_all(&[frame(1, 4, 1, headers), frame(1, 4, 3, headers)].concat()).unwrap();
+    // The beginning of a message of 1 MiB.
+    socket.write_all(&frame(0, 0, 1, &[0, 0, 16, 0, 0])).unwrap();
+    for _ in 0..3 {
+        socket.write_all(&frame(0, 0, 1, &[0; 16_000])).unwrap();
+        fixture.turn();
+    }
+    fixture.turn_until(|fixture| fixture.clients.gateway.refusals().iter().sum::<u64>() > 0);
+    fixture.turn();
+    let usage = fixture.clients.usage();
+    assert!(!is_closed(&mut socket) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 0, "{usage:?}");
+    assert!(fixture.clients.table.iter().any(|(id, _)| fixture.clients.gateway.has_call(id)), "the other call stays");
+    assert!(fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n"));
+}
