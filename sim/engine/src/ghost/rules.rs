@@ -53,7 +53,8 @@ impl Ghost {
         let member = &self.members[usize::from(node.0)];
         let EpochRange { draft, disks, .. } = self.log.epochs().range_of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
-        Ok(disks.get(position).map_or(!member.has_joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
+        // No epoch lists a joined disk that has not yet reported its nonce.
+        Ok(disks.get(position).zip(member.nonce).map_or(!member.has_joined, |(disk, nonce)| nonce == *disk))
     }
 
     /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before `epoch`,
