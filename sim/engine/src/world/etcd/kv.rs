@@ -36,7 +36,7 @@ use std::{cell::RefCell, rc::Rc};
 const KEY_COUNT: u64 = 5;
 const COMPACTED: &str = "required revision has been compacted";
 const FUTURE_REVISION: &str = "required revision is a future revision";
-const REPLY_TOO_LONG: &str = "set a limit to read fewer keys at once";
+pub(super) const REPLY_TOO_LONG: &str = "set a limit to read fewer keys at once";
 
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {

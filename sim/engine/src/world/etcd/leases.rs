@@ -11,7 +11,7 @@
 use super::{
     calls::{Context, Failure, Method, Timeout, Verdict, brief},
     ensure,
-    kv::revision_of,
+    kv::{REPLY_TOO_LONG, revision_of},
     model::entry_of,
     or_check_failure,
 };
@@ -200,6 +200,9 @@ impl World {
             method("/etcdserverpb.Lease/LeaseLeases"),
             &[LeaseLeasesRequest {}],
             |world, context, reply| {
+                if world.limits_etcd_replies() && reply.as_ref().is_err_and(|failure| failure.is(REPLY_TOO_LONG)) {
+                    return Ok(());
+                }
                 let reply: LeaseLeasesResponse = or_check_failure!(reply);
                 let known = world.etcd.leases.iter().filter(|(_, lease)| lease.granted_at < context.began_at);
                 for (id, _) in known.filter(|_| world.had_leader(context)) {
