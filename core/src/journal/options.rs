@@ -53,7 +53,7 @@ impl Default for JournalOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
-            segment_records: 128 * 1024,
+            segment_records: 32 * 1024,
             seal: Seal::Lazy,
             seal_idle: Span::millis(5),
             persistence: Persistence::Durable,

@@ -371,10 +371,10 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// How many obsolete files are kept after this snapshot. The log grows to its size again before the next one, and a
-    /// new file is written twice: first with zeros.
+    /// How many obsolete files are kept after this snapshot. The log may grow to twice its size before the next one,
+    /// and a new file is written twice: first with zeros.
     fn spares_max(&self, seal: &SnapshotSeal) -> usize {
-        SPARES_MIN + (seal.length / self.options.segment_bytes) as usize
+        SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize
     }
 
     /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was sealed.
