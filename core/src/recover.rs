@@ -38,7 +38,6 @@ use crate::{
     quorum::QuorumSystem,
     replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     service::{Machine, Service},
-    time::Time,
 };
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::fmt;
@@ -71,7 +70,7 @@ impl<S: Service> SurvivingDisk<S> {
         let mut disk = UnsealedDisk::new(disk);
         let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
-        let (state, answer) = Node::open(config, service, 0, Time::ZERO, &mut disk)?.into_surviving_state();
+        let (state, answer) = Node::read_surviving_state(config, service, &mut disk)?;
         Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.last_write_unix_ns(), answer, state })
     }
 

@@ -136,7 +136,7 @@ impl<'r> Fold<'r> {
         while self.spill_next().is_some() {}
     }
 
-    /// Evicts the batch after the evicted ones, if it is committed and the state has executed it.
+    /// Evicts the batch after the evicted ones, if it is committed and the state no longer needs it.
     fn spill_next(&mut self) -> Option<()> {
         let index = self.last_evicted().next();
         let (view, batch) = self.entries.get(&index).filter(|entry| entry.committed)?.accepted.clone()?;

@@ -246,7 +246,7 @@ pub trait Replay {
     }
 
     /// Offers the next committed batch, while the recovered batches take `held_bytes` bytes of memory. Returns whether
-    /// the batch was executed, so that it can be evicted.
+    /// the state no longer needs the batch, so that it can be evicted.
     fn spill(&mut self, _index: Index, _batch: &Batch, _held_bytes: usize) -> bool {
         false
     }

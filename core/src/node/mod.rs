@@ -188,6 +188,8 @@ enum Phase {
     Stopped,
 }
 
+type SurvivingState<S> = (Machine<S>, ConfigurationHistory);
+
 impl<S: Service> Node<S> {
     /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`].
     pub fn open(
@@ -204,17 +206,25 @@ impl<S: Service> Node<S> {
     /// observer, the first step also reports the batches that were executed during the opening.
     pub fn open_with(
         config: NodeConfig,
-        mut service: S,
+        service: S,
         seed: u64,
         now: Time,
         disk: &mut dyn ReadDisk,
         observer: Option<&mut dyn FnMut(&Recovered)>,
     ) -> Result<Self, OpenError> {
-        config.options.check().map_err(OpenError::Option)?;
+        let replay = StateReplay::new(&config, service, observer.is_some())?;
+        Self::open_into(config, replay, seed, now, disk, observer)
+    }
+
+    fn open_into(
+        config: NodeConfig,
+        mut replay: StateReplay<S>,
+        seed: u64,
+        now: Time,
+        disk: &mut dyn ReadDisk,
+        observer: Option<&mut dyn FnMut(&Recovered)>,
+    ) -> Result<Self, OpenError> {
         let genesis = config.configuration.genesis_hash();
-        service.configure(&config.configuration);
-        let blank = Machine::new(service, config.configuration.session_ttl()).with_limits(config.options.limits);
-        let mut replay = StateReplay::new(blank, &config.configuration, observer.is_some());
         let (journal, recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
                 .map_err(OpenError::Journal)?;
@@ -377,12 +387,20 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// Consumes a member that will never vote again. Returns the state that it has opened with, or `None` if that
-    /// state is lost. Also returns the member's phase 1 response for all entries above that state.
-    pub fn into_surviving_state(mut self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
-        self.replica.discard_up_to(self.applied);
-        let answer = self.replica.answer_from(self.replica.log().base().next());
-        ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
+    /// Reads the disk of a member that will never vote again. Returns its state, or `None` if that state is lost. Also
+    /// returns the member's phase 1 response for all entries above that state.
+    pub(crate) fn read_surviving_state(
+        config: NodeConfig,
+        service: S,
+        disk: &mut dyn ReadDisk,
+    ) -> Result<(Option<SurvivingState<S>>, choice::Answer), OpenError> {
+        let mut replay = StateReplay::new(&config, service, false)?;
+        replay.has_peers = false;
+        let Self { mut replica, applied, machine, history, .. } =
+            Self::open_into(config, replay, 0, Time::ZERO, disk, None)?;
+        replica.discard_up_to(applied);
+        let answer = replica.answer_from(replica.log().base().next());
+        Ok(((!replica.has_lost_state()).then_some((machine, history)), answer))
     }
 
     /// The index up to which all entries have been executed.

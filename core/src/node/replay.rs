@@ -1,8 +1,8 @@
 //! Rebuilds the replicated state while a node opens.
 
+use super::{NodeConfig, OpenError};
 use crate::{
     batch::Batch,
-    configuration::Configuration,
     history::ConfigurationHistory,
     ids::{Index, Revision},
     interface::{Note, Output},
@@ -20,17 +20,24 @@ pub(super) struct StateReplay<S> {
     pub snapshot_revision: Revision,
     /// The trace events of the executed batches; `None` if they are discarded. They take memory for each request.
     pub trace: Option<Vec<Output>>,
+    /// Whether a peer can replace a damaged snapshot, and the log above it. Disaster recovery needs that log.
+    pub has_peers: bool,
 }
 
 impl<S: Service> StateReplay<S> {
-    pub fn new(blank: Machine<S>, genesis: &Configuration, keeps_trace: bool) -> Self {
-        Self {
+    pub fn new(config: &NodeConfig, mut service: S, keeps_trace: bool) -> Result<Self, OpenError> {
+        config.options.check().map_err(OpenError::Option)?;
+        let genesis = &config.configuration;
+        service.configure(genesis);
+        let blank = Machine::new(service, genesis.session_ttl()).with_limits(config.options.limits);
+        Ok(Self {
             restorer: Some(Restorer::begin(&blank, genesis)),
             snapshot_revision: blank.revision(),
             machine: blank,
             history: ConfigurationHistory::new(genesis.clone()),
             trace: keeps_trace.then(Vec::new),
-        }
+            has_peers: true,
+        })
     }
 }
 
@@ -47,9 +54,12 @@ impl<S: Service> Replay for StateReplay<S> {
     }
 
     fn spill(&mut self, index: Index, batch: &Batch, held_bytes: usize) -> bool {
-        // After a damaged snapshot, the state does not reach up to the log.
-        if held_bytes <= self.machine.limits().log_memory_bytes || index != self.machine.applied().next() {
+        if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;
+        }
+        // After a damaged snapshot, the state does not reach up to the log.
+        if index != self.machine.applied().next() {
+            return self.has_peers;
         }
         let mut discarded = Vec::new();
         let out = self.trace.as_mut().unwrap_or(&mut discarded);

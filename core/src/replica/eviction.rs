@@ -4,14 +4,23 @@
 //! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), its oldest batches are *evicted*: the log keeps their
 //! digests and their locations in the journal.
 //!
+//! A follower cannot evict the batches that it accepts while it waits for older batches or for a snapshot. At twice the
+//! limit it stops accepting, and fetches those batches later.
+//!
 //! # Why it is safe
 //! Only a batch that is committed, executed and durable is evicted, so it is needed only by peers. Every decision about
 //! an index depends on views and digests alone, and those stay. Eviction writes nothing, so a crash changes nothing. A
 //! batch that is read back must match its digest, and is committed, so it is valid in any view and at any later time.
 //!
+//! A node that opens with a damaged snapshot evicts batches without executing them. It then installs only a snapshot
+//! that covers them. A proposal that is not accepted is like a lost message.
+//!
 //! # Why it is live
 //! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
 //! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
+//!
+//! A follower that stops accepting still fetches. If the leader needs its vote, the leader's commit index stays where
+//! it is, so the follower catches up and accepts a retransmission.
 
 use super::{Replica, turn::Turn};
 use crate::{
@@ -52,6 +61,14 @@ impl Replica {
             turn.at_limit(Limit::LogMemoryBytes, true);
             self.log.evict(location);
         }
+    }
+
+    /// Whether the log's memory is full, and a batch at `index` could not be executed soon. With implicit commits, a
+    /// follower that is up to date is as much as two windows below a proposal.
+    #[inline]
+    pub(super) fn is_too_far_behind(&self, index: Index) -> bool {
+        self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64
+            && (self.is_snapshot_arriving() || index > self.log.commit_index().plus(2 * self.configuration.window()))
     }
 
     /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.

@@ -343,7 +343,8 @@ impl Replica {
         // A delegate's message never makes a node promise a view that the node itself owns.
         let known = view == self.promised || view > self.promised && view.node != self.me;
         let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
-        if !known || !is_within_gap || index <= self.log.base() || self.is_disk_behind(turn) {
+        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
+        if !known || !is_in_range || self.is_disk_behind(turn) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }
@@ -382,12 +383,14 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         let gap = self.options.limits.log_gap_entries;
-        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) {
+        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(index);
+        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than the gap, so every index up to one gap below the proposal is chosen.
-            self.commits.note_chosen(Index(index.0.saturating_sub(gap as u64)));
+            let window = if is_too_far_behind { self.configuration.window() } else { gap as u64 };
+            self.commits.note_chosen(index.minus(window));
             self.fetch_if_missing(turn, view.node);
             return turn.ignore(Ignored::OutOfRange);
         }

@@ -151,7 +151,7 @@ impl Replica {
             let last = self.snapshots.last_source.or(self.followed_leader);
             self.snapshots.last_source = next_after(self.fetch_sources(), last);
             if let Some(peer) = self.snapshots.last_source {
-                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.base() });
+                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.last_evicted() });
             }
         }
     }
@@ -204,7 +204,7 @@ impl Replica {
 
     /// Whether a snapshot is newer than the state here, or replaces the one that was lost.
     fn can_use(&self, seal: &SnapshotSeal) -> bool {
-        if self.snapshots.has_lost_state { seal.index >= self.log.base() } else { seal.index > self.log.commit_index() }
+        if self.has_lost_state() { seal.index >= self.log.last_evicted() } else { seal.index > self.log.commit_index() }
     }
 
     /// Handles a block of a snapshot.
