@@ -128,7 +128,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, returned: u64) -> Range
     };
     let limit = strategy.limit(request);
     let is_sorted_in_gateway = strategy.sorts_in_gateway(request);
-    let needs_values = is_sorted_in_gateway && request.sort_target() == SortTarget::Value;
+    let needs_values = is_sorted_in_gateway && order(request).by == SortBy::Value;
     Range {
         limit: limit.and_then(|limit| u32::try_from(limit - returned).ok()).unwrap_or(u32::MAX),
         order: if is_sorted_in_gateway { Order::default() } else { order(request) },
