@@ -5,7 +5,7 @@
 use super::{Change, Entry, Lease, State, StoreModel};
 use iosdb_core::{LeaseId, Span};
 use iosdb_store::{
-    Codec, ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, encode_list,
+    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, encode_list,
 };
 use std::rc::Rc;
 
@@ -277,8 +277,12 @@ impl<'a> Execution<'a> {
     fn show_lease(&mut self, id: LeaseId, with_keys: bool) -> Outcome {
         let Lease { ttl, end } = self.lease(id)?;
         let mut keys = Vec::new();
-        self.state.entries.attached_to(id).filter(|_| with_keys).for_each(|entry| (&entry.key[..]).encode(&mut keys));
-        self.spend_reply_bytes(keys.len())?;
+        let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).filter(|_| with_keys).cloned().collect();
+        for entry in attached {
+            let mut key = with_length(&entry.key);
+            self.spend_reply_bytes(key.len())?;
+            keys.append(&mut key);
+        }
         Ok([tagged_numbers(9, &[id.0, ttl.0, end.since(self.state.log_time).0]), with_length(&keys)].concat())
     }
 
