@@ -505,7 +505,7 @@ impl Client {
                         let until = turn.now + self.links.timeout(open.endpoint);
                         self.inquire(turn, tag, Attempt { until, ..open });
                     }
-                    Inquiry::NotPending => self.handle_timeout(turn, tag, open.endpoint),
+                    Inquiry::NotPending => self.handle_timeout(turn, tag, open),
                 },
                 Phase::Waiting(_) if operation.was_refused_for_overload() && operation.is_write() => {
                     self.retry_within_budget(turn, tag)
@@ -528,9 +528,9 @@ impl Client {
     }
 
     /// Handles an attempt that timed out although other answers still arrive on its connection.
-    fn handle_timeout(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
+    fn handle_timeout(&mut self, turn: &mut Turn, tag: Tag, Attempt { endpoint, sent_at, .. }: Attempt) {
         turn.note(ClientNote::TimedOut { endpoint });
-        self.links.grow_timeout(endpoint);
+        self.links.record_timeout(endpoint, sent_at, turn.now);
         self.lose_attempt(turn, tag);
         self.switch_endpoint(turn, endpoint, None);
     }

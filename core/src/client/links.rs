@@ -80,6 +80,8 @@ struct Link {
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. If the timeout were fixed, the client would always disconnect before that node's answer arrives.
     timeout: Span,
+    /// When an attempt that timed out last made `timeout` grow.
+    timed_out_at: Time,
 }
 
 /// The state of a connection: Down -> Connecting -> Handshaking -> Up. Each state can go back to Down.
@@ -125,6 +127,7 @@ impl Link {
             members_requested_at: None,
             requested_at: None,
             timeout,
+            timed_out_at: Time::ZERO,
         }
     }
 
@@ -324,6 +327,15 @@ impl Links {
         let timeout_max = self.try_timeout.times(TIMEOUT_FACTOR_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         *timeout = timeout.times(2).min(timeout_max);
+    }
+
+    /// Records that an attempt sent at `sent_at` has timed out. Attempts that were open together double the timeout
+    /// only once, because the new timeout has not been tried on any of them.
+    pub fn record_timeout(&mut self, endpoint: EndpointId, sent_at: Time, now: Time) {
+        if sent_at >= self.links[endpoint.0].timed_out_at {
+            self.links[endpoint.0].timed_out_at = now;
+            self.grow_timeout(endpoint);
+        }
     }
 
     /// Records a success, which resets the count of redirects. The `latency` of the answer adjusts the endpoint's
