@@ -368,10 +368,10 @@ impl Backlog {
         request: &Request,
     ) -> Option<Span> {
         let bytes_max = options.limits.queue_bytes;
-        // Urgent commands have their own limits, so ordinary ones cannot crowd them out.
+        // Urgent and ordinary commands are counted separately, so that neither kind can crowd out the other.
         let is_full = match request.is_urgent {
             true => self.urgent.len() >= options.queue_max || self.bytes >= bytes_max + bytes_max / 16,
-            false => self.len() + other_commands >= options.queue_max || self.bytes >= bytes_max,
+            false => self.ordinary.len() + other_commands >= options.queue_max || self.bytes >= bytes_max,
         };
         let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
         if request.is_urgent || !is_overloaded {
