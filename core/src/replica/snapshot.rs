@@ -164,9 +164,6 @@ impl Replica {
         }
         self.commits.note_commit_index(seal.index);
         self.commits.forget_fetch_from(from);
-        if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
-            return turn.ignore(Ignored::Duplicate);
-        }
         let overtaken = match &self.role {
             Role::Leader(leader) => seal.index > self.log.commit_index() && leader.is_stalled_up_to(seal.index),
             _ => false,
@@ -174,6 +171,10 @@ impl Replica {
         if overtaken {
             self.become_follower(turn, StepDown::Overtaken);
         } else if matches!(self.role, Role::Leader(_)) && seal.index > self.log.commit_index() {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        // Checked only now: a leader that has no room for the snapshot must still let another member lead.
+        if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
         match &mut self.snapshots.receiving {
