@@ -48,6 +48,8 @@ pub(super) struct Leader {
     pub(super) window: Window,
     /// When this node became the leader.
     pub(super) elected_at: Time,
+    /// Whether the members that had promised by then contain a phase 2 quorum.
+    pub(super) was_elected_by_phase2_quorum: bool,
     /// The number of the last heartbeat sent. It has nothing to do with the round of a view.
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
@@ -108,6 +110,7 @@ impl Leader {
             is_window_open: false,
             window: Window::new(first),
             elected_at: now,
+            was_elected_by_phase2_quorum: false,
             round: 0,
             acks: BTreeMap::new(),
             inflights: BTreeMap::new(),

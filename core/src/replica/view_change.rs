@@ -91,6 +91,9 @@ const MISSED_HEARTBEATS: u64 = 3;
 /// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
 
+/// How many recovered batches may be in progress while the leader does not know that a phase 2 quorum follows it.
+const UNFOLLOWED_WINDOW: u64 = 16;
+
 /// A pre-vote: the node asks its peers whether they would promise `view`.
 #[derive(Clone, Debug)]
 pub(super) struct PreCandidate {
@@ -483,7 +486,7 @@ impl Replica {
             return self.fetch_omitted(turn, wanted);
         }
         if rules_out_later_entries(quorums, required, &answers) {
-            self.start_leading(turn, view, plan);
+            self.start_leading(turn, view, plan, quorums.has_phase2_quorum(complete));
         }
     }
 
@@ -504,8 +507,9 @@ impl Replica {
     }
 
     /// Proposes the recovered range again in the new view. New requests are proposed once all of it is committed.
-    fn start_leading(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>) {
-        let leader = Leader::new(view, self.log.commit_index().next(), plan, turn.now);
+    fn start_leading(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>, is_followed: bool) {
+        let mut leader = Leader::new(view, self.log.commit_index().next(), plan, turn.now);
+        leader.was_elected_by_phase2_quorum = is_followed;
         let recovered = leader.recovered_until;
         self.become_leader(leader);
         turn.note(Note::Leading { view, recovered });
@@ -521,6 +525,7 @@ impl Replica {
         // Takes the plan out, so that a nested call of this function does nothing.
         let mut plan = mem::take(&mut leader.recovery_plan);
         while self.window_has_room()
+            && !self.awaits_followers(turn.now)
             && let Some(next) = plan.pop_front()
         {
             match next {
@@ -537,6 +542,16 @@ impl Replica {
         }
         let leader = self.role.leader_mut();
         leader.recovery_plan = plan;
+    }
+
+    /// Whether the rest of the recovered range waits for the next commit. If a phase 1 quorum contains no phase 2
+    /// quorum, a new leader may step down before enough promises are durable. Its proposals would then delay the
+    /// promises to the next leader on every disk, and so on for ever.
+    fn awaits_followers(&self, now: Time) -> bool {
+        let leader = self.role.leader();
+        leader.window.next() > self.log.commit_index().plus(UNFOLLOWED_WINDOW)
+            && !leader.was_elected_by_phase2_quorum
+            && !self.is_acknowledged(leader, now)
     }
 
     // ---- Phase 1, the acceptor.
