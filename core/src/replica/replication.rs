@@ -309,6 +309,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if self.admit_proposal(turn, from, view, index, commit_index) {
+            self.detect_unheard_acceptance(turn, from, view, index);
             self.store(turn, view, index, batch, coordinator);
             self.learn_from_accept(turn, view, index, commit_index);
         }
@@ -319,6 +320,7 @@ impl Replica {
         if !self.admit_proposal(turn, from, view, index, commit_index) {
             return;
         }
+        self.detect_unheard_acceptance(turn, from, view, index);
         match self.log.find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
@@ -349,9 +351,7 @@ impl Replica {
             return false;
         }
         self.observe_view(turn, from, view);
-        if from == view.node {
-            self.detect_unheard_acceptance(turn, view, index);
-        }
+        self.start_stall_timer(turn.now, view, index);
         true
     }
 

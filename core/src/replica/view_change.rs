@@ -255,12 +255,24 @@ impl Replica {
         self.progress.has_stopped_renewing
     }
 
-    /// Called before a proposal of the leader is stored. Makes an election due if the proposal shows that the leader is
-    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance.
+    /// Called before a proposal is stored. The wait for the next commit begins when the batch first arrives, which may
+    /// be long after the last heartbeat.
     #[inline]
-    pub(super) fn detect_unheard_acceptance(&mut self, turn: &Turn, view: View, index: Index) {
+    pub(super) fn start_stall_timer(&mut self, now: Time, view: View, index: Index) {
+        let is_new = || self.log.at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
+        if (view, index) == self.progress.next && is_new() {
+            self.progress.since = now;
+        }
+    }
+
+    /// Called before the batch of an `Accept` is stored. Makes an election due if the message shows that the leader is
+    /// stalled and does not hear this follower. That takes two retransmissions, because one may cross the acceptance.
+    /// A `Delegate` does not show that: the acceptance went to another delegate, not to the leader.
+    #[inline]
+    pub(super) fn detect_unheard_acceptance(&mut self, turn: &Turn, from: NodeId, view: View, index: Index) {
         let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(turn.now);
         if is_stalled
+            && from == view.node
             && index > self.log.commit_index()
             && !self.withheld.holds_acceptance(index)
             && mem::replace(&mut self.progress.was_retransmitted, true)
