@@ -18,7 +18,8 @@
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
 //! also wait behind a bulk transfer, for a bounded time.
 //!
-//! There are three exceptions. A member that receives a snapshot executes nothing, so it may refuse requests. A leader
+//! There are four exceptions. A member that receives a snapshot executes nothing, so it may refuse requests. A leader
+//! with a full log refuses commands while it writes the snapshot that makes room, however long that takes. A leader
 //! that executes commands and has more commands queued may refuse those of any member for overload, because its queue
 //! gives the members no equal shares. If a cluster commits only one request at a time, client retries can overload it
 //! indefinitely. In such a cluster, the rules about answers cover only requests that need no leader.
@@ -26,7 +27,8 @@
 use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Options, Span, Time, View,
+    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, NEWEST_LEVEL, Node, NodeId, NodeSet, Note, Options,
+    Span, Time, View,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
 };
 use std::collections::BTreeSet;
@@ -75,6 +77,8 @@ struct MemberActivity {
     last_led_at: Time,
     /// When the member last sent or received bulk data.
     last_transfer_at: Time,
+    /// Whether the member is writing a snapshot of its own state.
+    is_taking_snapshot: bool,
     /// Requests without an answer.
     waiting: Vec<PendingRequest>,
     /// Whether the member has served a request since the cluster was last checked.
@@ -149,7 +153,18 @@ impl Availability {
     /// Called when a member's process has ended. The member's connections are then closed.
     pub(super) fn on_stop(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].waiting.clear();
+        self.members[usize::from(id.0)].is_taking_snapshot = false;
         self.disturb(id, now);
+    }
+
+    #[inline]
+    pub(super) fn on_note(&mut self, id: NodeId, note: &Note) {
+        let is_taking_snapshot = &mut self.members[usize::from(id.0)].is_taking_snapshot;
+        match note {
+            Note::SnapshotBegun { .. } => *is_taking_snapshot = true,
+            Note::SnapshotTaken { .. } | Note::Receiving { .. } => *is_taking_snapshot = false,
+            _ => {}
+        }
     }
 
     /// Records a request that the member receives.
@@ -255,6 +270,16 @@ impl World {
         match arrivals.iter().next() {
             Some(at) if self.is_timely(at) => {}
             late => self.availability.disturb_link(from, to, late.unwrap_or(now)),
+        }
+    }
+
+    /// Marks a member as disturbed if its program is too old to read a message that arrives. That happens if an old
+    /// program is started again just as the level is raised.
+    #[inline]
+    pub(super) fn observe_level(&mut self, id: NodeId, message: &PeerMessage) {
+        let level = self.processes[usize::from(id.0)].level;
+        if level < NEWEST_LEVEL && message.level() > level {
+            self.availability.disturb(id, self.queue.now());
         }
     }
 
@@ -509,7 +534,7 @@ impl World {
         usize::from(self.connections[connection.0 as usize].client.0)
     }
 
-    fn commits_one_by_one(&self) -> bool {
+    pub(super) fn commits_one_by_one(&self) -> bool {
         let Scenario { cluster, workload, .. } = &self.scenario;
         let window = self.latest_configuration().window();
         let Options { max_batch, max_batch_bytes, .. } = cluster.options;
@@ -531,6 +556,8 @@ impl World {
     pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let now = self.now();
         let (leader, _) = self.availability.last_leader;
+        let is_leader_taking_snapshot =
+            leader.is_some_and(|leader| self.availability.members[usize::from(leader.0)].is_taking_snapshot);
         let activity = &mut self.availability.members[usize::from(id.0)];
         let is_answered = |pending: &PendingRequest| (pending.connection, pending.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
@@ -552,10 +579,12 @@ impl World {
                 // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
                 let has_paused = now.since(streak.last) > self.scenario.cluster.options.election_timeout;
                 let leader_node = leader.and_then(|leader| self.processes[usize::from(leader.0)].node.as_ref());
+                let has_served = self.availability.command_served_at > streak.first;
                 let is_leader_busy = kind == RequestKind::Command
                     && matches!(refusal, Refusal::Overloaded { .. })
-                    && self.availability.command_served_at > streak.first
-                    && leader_node.is_some_and(|node| node.queued_bytes() > 0);
+                    && leader_node.is_some_and(|node| {
+                        has_served && node.queued_bytes() > 0 || is_leader_taking_snapshot && is_log_full(node)
+                    });
                 if has_paused || is_leader_busy {
                     streak.first = now;
                 }
@@ -585,6 +614,12 @@ impl World {
             self.report_violation(Oracle::Availability, text);
         }
     }
+}
+
+/// Whether the log has reached its maximum length, in entries or in bytes.
+pub(super) fn is_log_full(node: &Node<AnyService>) -> bool {
+    let report = node.report();
+    [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit)
 }
 
 /// Whether a refusal means that the cluster is unavailable.

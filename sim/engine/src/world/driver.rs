@@ -151,6 +151,7 @@ impl World {
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
                 self.availability.observe_catch_up(to, message);
+                self.observe_level(to, message);
                 if message_bytes(message) >= LARGE_PAYLOAD_BYTES as u64 {
                     self.availability.observe_bulk(message);
                     if self.resources.has_limits {
@@ -660,6 +661,7 @@ impl World {
         self.check_overload_note(id, note);
         self.observe_failover_note(note);
         self.observe_full_log(id, note);
+        self.availability.on_note(id, note);
         self.waiters.on_note(id, note);
         self.check(|ghost| ghost.on_note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {

@@ -27,8 +27,8 @@
 //! A calm stretch may follow (`calm.rs`).
 
 use super::{
-    Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
-    trace_event::TraceEvent,
+    Phase, World, availability::is_log_full, client::Origin, event_queue::Class, process::Impairment,
+    scheduled::Scheduled, trace_event::TraceEvent,
 };
 use crate::{
     oracle::Oracle,
@@ -262,8 +262,7 @@ impl World {
         if let (Note::SnapshotBegun { .. }, Phase::Liveness(_)) = (note, self.phase)
             && let Some(node) = &self.processes[usize::from(id.0)].node
         {
-            let report = node.report();
-            self.has_outrun_snapshot |= [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit);
+            self.has_outrun_snapshot |= is_log_full(node);
         }
     }
 
