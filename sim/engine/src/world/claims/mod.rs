@@ -478,15 +478,24 @@ impl World {
     }
 
     /// Makes holders release their claims once the cluster has healed. If the workload sets `lease`, waiters give
-    /// up too, because a dead holder's lease could outlast the run.
+    /// up too, because a dead holder's lease could outlast the run. So they do if they cannot all keep their leases.
     pub(super) fn release_claims(&mut self) {
-        let has_long_lease = self.scenario.workload.lease > Span::ZERO;
+        let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.scenario.cluster.clients {
-            let should_release = has_long_lease || self.claim_log.is_holder(client_id);
+            let should_release = do_waiters_give_up || self.claim_log.is_holder(client_id);
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
                 self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
         }
+    }
+
+    /// Whether the claims need more refreshes, three per time to live each, than the cluster can commit.
+    fn do_refreshes_exceed_capacity(&self) -> bool {
+        let (shortest, longest) = self.scenario.network.delay;
+        let mean_round_trip = shortest + longest;
+        let claims = self.clients.iter().filter_map(|client| client.recipes.claim.as_ref());
+        let load_percent: u64 = claims.map(|claim| 100 * mean_round_trip.times(3).0 / claim.ttl.0).sum();
+        self.commits_one_by_one() && load_percent >= 100
     }
 
     /// Describes the unfinished work of recipes at the end of a run.
@@ -494,7 +503,10 @@ impl World {
         let has_keys = |id: NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
             let store = node.and_then(|node| node.service().store());
-            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX)))
+            // Clients may outrun every snapshot transfer. The member must then catch up when they fall silent.
+            let is_outrun =
+                || self.has_outrun_snapshot && self.stable_applied_indexes().max() > node.map(|node| node.applied());
+            store.is_some_and(|store| store.iter().any(|pair| pair.key.starts_with(QUEUE_PREFIX))) && !is_outrun()
         };
         if self.scenario.workload.lockers == 0 {
             None
