@@ -53,10 +53,13 @@ use std::{
 
 /// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
-/// Changes from several revisions are batched into one write, up to this many bytes.
+/// Changes from several revisions are batched into one write, up to this many bytes. So are the keys of a copy.
+/// Every member accepts such a request, whatever its `max_request_bytes`.
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
 const OPERATION_OVERHEAD_BYTES: usize = 32;
+/// A part of the error for a key, a value or a request that exceeds the member's `max_request_bytes`.
+const TOO_LARGE_TEXT: &str = "bytes are over the limit of";
 /// The maximum number of leases in one refresh request.
 const REFRESH_BATCH_LEASES: usize = 10_000;
 /// The longest interval between two reads of etcd's list of leases.
@@ -260,7 +263,7 @@ impl Import<'_> {
             }
             changes.extend(in_ios.into_keys().map(|key| (key, None)));
             copied.changed_keys += changes.len() as u64;
-            self.write(&changes)?;
+            self.write(&changes, BATCH_BYTES)?;
             match end {
                 Some(end) => from = end,
                 None => return Ok(copied),
@@ -298,13 +301,13 @@ impl Import<'_> {
 
     /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
-        let (mut changes, mut bytes) = (Changes::new(), 0);
+        let (mut changes, mut bytes, request_bytes) = (Changes::new(), 0, Limits::default().request_bytes_max);
         for revision_events in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision_events.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
             let added: usize =
                 entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_OVERHEAD_BYTES).sum();
             if bytes + added > BATCH_BYTES || changes.len() + revision_events.len() > OPERATIONS_MAX {
-                self.write(&std::mem::take(&mut changes))?;
+                self.write(&std::mem::take(&mut changes), request_bytes)?;
                 bytes = 0;
             }
             bytes += added;
@@ -313,17 +316,17 @@ impl Import<'_> {
                 (entry.key, state)
             }));
         }
-        self.write(&changes)
+        self.write(&changes, request_bytes)
     }
 
-    /// Writes changes with as few requests as possible.
-    fn write(&mut self, changes: &Changes) -> Result<(), CopyError> {
+    /// Writes changes with as few requests as possible. Only a request for one key exceeds `request_bytes`.
+    fn write(&mut self, changes: &Changes, request_bytes: usize) -> Result<(), CopyError> {
         let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
         self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
         let (mut batch, mut operations) = (Vec::new(), 0);
         for (key, state) in changes {
             let length = check_length(key, state).map_err(CopyError::Fatal)?;
-            let is_full = operations == OPERATIONS_MAX || batch.len() + length > Limits::default().request_bytes_max;
+            let is_full = operations == OPERATIONS_MAX || batch.len() + length > request_bytes;
             if is_full && operations > 0 {
                 self.send(std::mem::take(&mut batch))?;
                 operations = 0;
@@ -342,7 +345,11 @@ impl Import<'_> {
     }
 
     fn send(&mut self, batch: Vec<u8>) -> Result<(), CopyError> {
-        let answer = self.ask(Access::Write, batch.into())?;
+        let batch = Bytes::from(batch);
+        let answer = self.ask(Access::Write, batch.clone()).map_err(|error| match error {
+            CopyError::Unreachable(error) if error.message.contains(TOO_LARGE_TEXT) => too_large(&batch, &error),
+            error => error,
+        })?;
         match Reply::decode(&answer.reply) {
             Ok(Reply::Refused(ExecutionError::LeaseNotFound(lease))) => {
                 self.leases.remove(&lease);
@@ -456,13 +463,29 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |entry| entry.mod_revision)
 }
 
+/// The error for a batch that the member refuses for its size. It names the key that takes the most bytes.
+fn too_large(batch: &[u8], refusal: &CommandError) -> CopyError {
+    let pairs = List::<Operation<'_>>::new(batch).items().map(|operation| match operation {
+        Operation::Put(put) => (put.key, put.value.map_or(0, <[u8]>::len)),
+        Operation::Delete { keys, .. } => (keys.first(), 0),
+        _ => (&[][..], 0),
+    });
+    let (key, _) = pairs.max_by_key(|(key, value_bytes)| key.len() + value_bytes).unwrap_or_default();
+    let why = format!("{:?} cannot be copied: {refusal}; raise `max_request_bytes`", short_name(key));
+    CopyError::Fatal(CommandError::new(Exit::NotDone, why))
+}
+
+fn short_name(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).chars().take(200).collect()
+}
+
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     let (limits, value_bytes) = (Limits::highest(), state.as_ref().map_or(0, |(value, _)| value.len()));
     if key.len() <= limits.key_bytes_max && value_bytes <= limits.value_bytes_max {
         return Ok(key.len() + value_bytes + OPERATION_OVERHEAD_BYTES);
     }
-    let text: String = String::from_utf8_lossy(key).chars().take(200).collect();
+    let text = short_name(key);
     let why = format!(
         "{text:?} cannot be copied: it has {} bytes and a value of {value_bytes}, but a key may have {} and a \
          value {}",

@@ -134,3 +134,16 @@ fn migration_page_import_works() {
     let ended = import.end();
     assert_eq!((ended.code, &*ended.answer), (Some(0), answer));
 }
+
+#[test]
+fn an_import_keeps_to_the_limit_of_the_member_and_names_a_key_beyond_it() {
+    let (from, to) = (cluster(), Cluster::start(1, "[node]\nmax_request_bytes = \"256KiB\"\n"));
+    to.leader();
+    let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
+    (0..10).for_each(|key| _ = store.put(key.to_string(), vec![b'v'; 200_000]).unwrap());
+    let mut import = Import::start(&to, &source_of(&from), &[]);
+    import.expect("10 keys are copied");
+    store.put("long", vec![b'v'; 300_000]).unwrap();
+    let ImportOutput { code, notices, .. } = import.wait();
+    assert!(code == Some(4) && notices.contains("\"long\" cannot be copied"), "{notices}");
+}
