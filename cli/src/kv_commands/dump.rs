@@ -39,6 +39,8 @@ const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
 /// is safe, because the limit of a request has room for this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
+/// The lowest `max_request_bytes` that a member can have.
+const VALUE_LIMIT_MIN: usize = 1 << 10;
 /// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (10 MiB) needs
 /// up to 60 MiB.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -326,7 +328,7 @@ pub fn import(
     while let Some(ExportEntry { key, value, .. }) = reader.next().map_err(nothing_written)? {
         longest = longest.max(key.len()).max(value.len());
     }
-    if longest > Limits::default().value_bytes_max {
+    if longest > VALUE_LIMIT_MIN {
         // Only the member knows its `max_request_bytes`. That limits keys too, so a read tests it without any effect.
         connection.ask(Access::Read, request(&[Operation::get(&vec![0; longest])])).map_err(nothing_written)?;
     }

@@ -129,3 +129,16 @@ fn a_value_above_the_default_limit_is_exported_and_imported_where_it_is_allowed(
     let (code, text) = crate::fixture::code_and_text(&mut default.command(&["import", &file]));
     assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 2097152"), "{text}");
 }
+
+#[test]
+fn a_file_with_a_value_above_a_lowered_limit_changes_nothing() {
+    let (default, lowered) = (Cluster::start(1, ""), Cluster::start(1, "[node]\nmax_request_bytes = \"1KiB\"\n"));
+    default.leader();
+    lowered.leader();
+    default.ios(&["put", "a", &"v".repeat(1025)]);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("export").display().to_string();
+    std::fs::write(&file, default.ios(&["export"])).unwrap();
+    let (code, text) = crate::fixture::code_and_text(&mut lowered.command(&["import", &file]));
+    assert!(code == 4 && text.contains("nothing was written") && text.contains("over the limit of 1024"), "{text}");
+}
