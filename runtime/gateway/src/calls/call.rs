@@ -2,6 +2,7 @@
 
 use super::{
     inbox::{CallEvent, Inbox},
+    long_replies::WAIT_TIMEOUT,
     state::{CallOutput, Shared},
 };
 use crate::{
@@ -23,6 +24,8 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// A message of up to this many bytes is sent in one piece, even if it could share a part with others.
 const COPIED_BYTES_MAX: usize = 4 << 10;
+/// How often a call that waits for memory looks whether there is room.
+const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 
 /// The handle by which a service talks to its client, and [to the cluster](super::requests).
 pub(crate) struct Call {
@@ -207,6 +210,22 @@ impl Call {
         let limit = self.limits().reply_bytes_max;
         let is_too_long = self.record_limit("reply_bytes_max", self.inbox.borrow().memory.bytes > limit);
         if is_too_long { Err(Error::reply_too_long(Limit::ClientsMemory, limit)) } else { Ok(()) }
+    }
+
+    /// Like [`Call::charge_reply`], but first waits for other calls to leave room, for at most [`WAIT_TIMEOUT`]. A call
+    /// that holds memory does not wait, so that no two wait for each other.
+    pub async fn reserve_reply(&self, bytes: usize) -> Result<(), Error> {
+        let (limits, deadline) = (self.limits(), self.now() + WAIT_TIMEOUT);
+        let must_wait = || {
+            let memory = &self.inbox.borrow().memory;
+            // The end of the request stays in the inbox, so even a call without buffers holds a few bytes.
+            let others = memory.total() - memory.bytes;
+            memory.bytes <= SMALL_REQUEST_BYTES && others > 0 && others + bytes > limits.request_memory_max
+        };
+        while bytes <= limits.reply_bytes_max && must_wait() && self.now() < deadline {
+            self.sleep(MEMORY_POLL_INTERVAL).await;
+        }
+        self.charge_reply(bytes)
     }
 
     /// Counts `bytes`, which the call buffers for a later message, toward its memory until [`Call::release_memory`].

@@ -12,7 +12,7 @@ use std::{cell::RefCell, collections::BTreeSet, future::poll_fn, rc::Rc, task::P
 /// The memory of one long range: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
 /// A range that has waited this long is refused. The ranges before it might never be read.
-const WAIT_TIMEOUT: Span = Span::secs(30);
+pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
 pub(super) struct LongReplies {

@@ -319,17 +319,35 @@ impl PartialRange {
         snapshot: Snapshot,
     ) -> Result<Vec<KeyValue>, Error> {
         let (mut charged_pairs, mut charged_bytes) = (0, 0);
+        // With a limit or a filter, the number of keys says little about the number of pairs in memory.
+        let (mut may_reserve, mut reserved_bytes) = (request.limit <= 0 && !is_filtered(request), 0);
         while self.read_page(call, request, snapshot).await? {
+            if std::mem::take(&mut may_reserve) && self.is_long() {
+                reserved_bytes = self.reserve_all(call, request, snapshot).await?;
+            }
             if self.drop_beyond_limit(request) {
                 call.release_memory(charged_bytes);
                 (charged_pairs, charged_bytes) = (0, 0);
             }
             let bytes = self.response.kvs[charged_pairs..].iter().map(memory_of).sum::<usize>();
             (charged_pairs, charged_bytes) = (self.response.kvs.len(), charged_bytes + bytes);
-            call.charge_reply(bytes)?;
+            call.charge_reply(bytes.saturating_sub(reserved_bytes))?;
+            reserved_bytes = reserved_bytes.saturating_sub(bytes);
         }
         self.arrange(request);
         Ok(std::mem::take(&mut self.response.kvs))
+    }
+
+    /// Waits until there is room for all pairs, and allocates it at once: a growing vector would leave as much again
+    /// with the allocator. Returns the charged bytes, which include no keys and values.
+    async fn reserve_all(&mut self, call: &Call, request: &RangeRequest, snapshot: Snapshot) -> Result<usize, Error> {
+        let mut counted = Self::unread(&RangeRequest { count_only: true, ..request.clone() }, self.strategy);
+        counted.count_remaining(call, request, snapshot).await?;
+        let (pairs, count) = (&mut self.response.kvs, counted.response.count as usize);
+        let bytes = count * size_of::<KeyValue>();
+        call.reserve_reply(bytes).await?;
+        pairs.reserve_exact(count.saturating_sub(pairs.len()));
+        Ok(bytes)
     }
 
     /// If the gateway holds many more pairs than the limit, keeps only the first ones in the requested order. Returns

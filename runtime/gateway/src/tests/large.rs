@@ -210,3 +210,24 @@ fn long_ranges_wait_for_memory_instead_of_holding_pages() {
         assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), 8);
     }
 }
+
+#[test]
+fn sorted_ranges_wait_for_memory_for_their_keys() {
+    let mut world = World::new();
+    let keys: Vec<_> = (0..100_000).map(|number| format!("k{number:05}")).collect();
+    for keys in keys.chunks(10_000) {
+        let puts: Vec<_> = keys.iter().map(|key| Operation::put(key.as_bytes(), &[0; 20])).collect();
+        world.execute(Access::Write, &encode_list(&puts)).unwrap();
+    }
+    // There are two permits for long replies, but there is room for the keys of only one: 10 MB.
+    world.reconnect_with(Limits { request_memory_max: 12 * MIB, ..Limits::default() });
+    let mut calls = [(); 2].map(|()| world.open("/etcdserverpb.KV/Range", &[]));
+    calls.iter_mut().for_each(|call| call.send(&RangeRequest { sort_target: SortTarget::Mod.into(), ..all_keys() }));
+    calls.iter_mut().for_each(|call| call.close());
+    world.run();
+    assert!(world.gateway.memory() < 14 * MIB, "{}", world.gateway.memory());
+    for call in &mut calls {
+        assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), keys.len());
+        world.wait(Span::millis(100));
+    }
+}
