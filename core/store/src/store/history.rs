@@ -18,7 +18,7 @@ use core::ops::{Bound, Range};
 use iosdb_core::{
     Revision,
     audit::{self, AuditResult},
-    service::hash_words,
+    service::{Captured, hash_words},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -130,8 +130,11 @@ pub(super) struct History {
     deleted_keys: BTreeMap<Key, Position>,
     bytes: u64,
     fingerprint: u64,
-    /// Changes from this position on stay in memory for a snapshot in progress, even if they are compacted.
-    pinned_from: Option<u64>,
+    /// The positions of the changes that a snapshot in progress has yet to write.
+    unwritten: Range<u64>,
+    /// The first of those changes, which were compacted and freed meanwhile. The snapshot owns them, so that later
+    /// changes are freed however long it takes.
+    saved: VecDeque<Change>,
     /// Changes before this position have been freed.
     freed_until: u64,
     /// All changes from this revision on are in memory. It is never above `compacted`.
@@ -178,7 +181,8 @@ impl History {
             deleted_keys: BTreeMap::new(),
             bytes: 0,
             fingerprint: 0,
-            pinned_from: None,
+            unwritten: 0..0,
+            saved: VecDeque::new(),
             freed_until: first,
             oldest_in_memory: compacted,
             compacted_bytes: 0,
@@ -401,7 +405,9 @@ impl History {
         let deleted = latest_by_key.iter().filter(|(_, (_, is_deletion))| *is_deletion);
         let deleted: Vec<_> = deleted.map(|(key, (position, _))| (*key, *position)).collect();
         audit::compare("deleted keys", self.deleted_keys(Bound::Unbounded).collect(), deleted)?;
-        audit::require(has_snapshot || self.pinned_from.is_none(), "changes are kept for a snapshot that has ended")?;
+        audit::require(has_snapshot || self.unwritten.is_empty(), "changes are kept for a snapshot that has ended")?;
+        let freed = self.freed_until.min(self.unwritten.end).saturating_sub(self.unwritten.start);
+        audit::compare("changes saved for a snapshot", self.saved.len() as u64, freed)?;
         audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
         audit::compare("bytes of the history", self.bytes(), bytes)?;
         audit::compare("hash of the history", self.fingerprint, fingerprint)
@@ -444,17 +450,8 @@ impl History {
         self.first += count;
     }
 
-    /// Keeps the changes from this position on in memory until [`History::unpin`].
-    pub fn pin(&mut self, Position(from): Position) {
-        self.pinned_from = Some(from);
-    }
-
-    pub fn unpin(&mut self) {
-        self.pinned_from = None;
-    }
-
     pub fn can_free(&self, bytes_max: u64) -> bool {
-        self.compacted_bytes > bytes_max && self.freed_until < self.pinned_from.unwrap_or(u64::MAX)
+        self.compacted_bytes > bytes_max
     }
 
     /// Frees the oldest compacted changes until the others take at most `bytes_max` bytes, or for a bounded time.
@@ -469,11 +466,32 @@ impl History {
             }
             self.compacted_bytes -= change.weight();
             self.oldest_in_memory = change.revision.next();
+            if self.unwritten.contains(&self.freed_until) {
+                self.saved.push_back(change);
+            }
             self.freed_until += 1;
             if self.freed_until.is_multiple_of(CHUNK_SIZE) {
                 self.chunks.pop_front();
                 self.first_chunk += 1;
             }
         }
+    }
+
+    // ---- Snapshots.
+
+    pub fn snapshot_begin(&mut self) {
+        (self.unwritten, self.saved) = (self.first..self.end, VecDeque::new());
+    }
+
+    /// Passes the next change of the snapshot to `take`.
+    pub fn snapshot_next(&mut self, take: impl FnOnce(&Change)) -> Captured {
+        let Some(position) = self.unwritten.next() else { return Captured::End };
+        let saved = self.saved.pop_front();
+        take(saved.as_ref().or(self.in_memory(Position(position))).expect("a freed change is saved"));
+        Captured::Taken
+    }
+
+    pub fn snapshot_end(&mut self) {
+        (self.unwritten, self.saved) = (0..0, VecDeque::new());
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     codec::{Codec, Cursor, push_bytes, push_words},
 };
 use alloc::{boxed::Box, vec::Vec};
-use core::ops::{Bound, Range};
+use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Revision, Span, Time,
     message::Alarm,
@@ -50,8 +50,6 @@ pub(super) struct SnapshotProgress {
     /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
-    /// The changes that are not yet written to the snapshot.
-    changes: Range<Position>,
     stage: SnapshotStage,
 }
 
@@ -65,17 +63,16 @@ enum SnapshotStage {
 impl Store {
     pub(super) fn begin_snapshot(&mut self) {
         self.leases.snapshot_begin();
-        self.history.pin(self.history.first());
+        self.history.snapshot_begin();
         let mut head = Vec::from([HEAD]);
-        let (first, end) = (self.history.first(), self.history.end());
+        let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
         if self.leases.id_counter > 0 || !self.alarms.is_empty() {
             push_words(&mut head, [self.leases.id_counter]);
             self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         }
         let entries = Capture::begin();
-        self.snapshot_progress =
-            Some(SnapshotProgress { head: Some(head), entries, changes: first..end, stage: SnapshotStage::Leases });
+        self.snapshot_progress = Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
@@ -101,14 +98,11 @@ impl Store {
                 (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let Some((_, change)) = self.history.range(snapshot_progress.changes.clone()).next() else {
+                let captured = self.history.snapshot_next(|change| encode_change(part, change));
+                if captured == Captured::End {
                     self.end_snapshot();
-                    return Captured::End;
-                };
-                snapshot_progress.changes.start.0 += 1;
-                encode_change(part, change);
-                self.history.pin(snapshot_progress.changes.start);
-                return Captured::Taken;
+                }
+                return captured;
             }
         };
         if captured != Captured::End {
@@ -121,7 +115,7 @@ impl Store {
     pub(super) fn end_snapshot(&mut self) {
         self.snapshot_progress = None;
         self.leases.snapshot_end();
-        self.history.unpin();
+        self.history.snapshot_end();
     }
 
     /// Restores one part. Returns `None` if the part is invalid.

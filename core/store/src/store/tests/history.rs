@@ -125,3 +125,23 @@ fn a_large_compaction_is_freed_in_steps() {
     }
     assert_eq!((steps, store.oldest(), store.oldest_in_memory()), (5, Revision(9_000), Revision(9_000)));
 }
+
+#[test]
+fn a_slow_snapshot_keeps_only_the_changes_that_it_writes() {
+    let store = Store::new(Limits { compacted_bytes_max: 0, ..Limits::default() });
+    let mut harness = Harness { store, ..Harness::default() };
+    (0..10).for_each(|_| _ = harness.run(&[put(b"k", b"old")]));
+    let write_snapshot = |store: &mut Store| {
+        let mut parts = Vec::new();
+        while store.snapshot_next(&mut parts) != Captured::End {
+            store.audit().unwrap();
+        }
+        parts
+    };
+    harness.store.snapshot_begin();
+    let at_once = write_snapshot(&mut harness.store.clone());
+    (0..1000).for_each(|_| _ = harness.run(&[put(b"k", b"new")]));
+    harness.run(&[Operation::Compact { revision: Revision(1000) }]);
+    assert_eq!(harness.store.oldest_in_memory(), Revision(1000));
+    assert_eq!(write_snapshot(&mut harness.store), at_once);
+}
