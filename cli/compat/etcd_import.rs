@@ -93,7 +93,9 @@ fn an_etcd_with_tls_is_imported() {
     let target = cluster();
     let etcd = Etcd::start_with_tls(unique_loopback_address(), target.root.path());
     etcd.etcdctl(&["put", "a", "1"]);
-    let tls_options: Vec<&str> = etcd.tls_options.iter().map(|word| &**word).collect();
+    let for_etcd = |word: &String| word.strip_prefix("--").map_or(word.clone(), |name| format!("--etcd-{name}"));
+    let tls_options: Vec<String> = etcd.tls_options.iter().map(for_etcd).collect();
+    let tls_options: Vec<&str> = tls_options.iter().map(|word| &**word).collect();
     let refused = Import::start(&target, &etcd.url, &tls_options[..2]).wait();
     assert!(refused.code == Some(6) && refused.notices.contains("etcd: "), "without a certificate: {refused:?}");
     let mut import = Import::start(&target, &etcd.url, &tls_options);

@@ -117,7 +117,8 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
     let [authority, certificate, key] = ["self.crt", "version-1.crt", "version-1.key"].map(path);
     let config = target.config().display().to_string();
     let _import = shell(&format!(
-        "{IOS} import --config {config} --etcd {url} --cacert {authority} --cert {certificate} --key {key}"
+        "{IOS} import --config {config} --etcd {url} --etcd-cacert {authority} --etcd-cert {certificate} \
+         --etcd-key {key}"
     ));
     eventually("the key is imported", || get(target.http_address(0), "/keys/a") == (200, "1".to_owned()));
 }

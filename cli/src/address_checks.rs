@@ -1,7 +1,7 @@
 //! Validates member addresses before a command accepts them.
 
-use crate::{config::ClusterFile, output::notice};
-use iosdb_client::driver::{AskError, WRONG_PORT, ask};
+use crate::{client_tls::at, config::ClusterFile, output::notice};
+use iosdb_client::driver::{AskError, TLS_FAILED, WRONG_PORT, ask};
 use iosdb_core::{
     Addresses, Change, NodeId, Roster, Span,
     message::{Body, ClientRequest, ClientResponse},
@@ -119,7 +119,7 @@ fn is_loopback_everywhere(address: &str) -> bool {
 /// existing member, which listens at its new address only after a restart.
 fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
-    match ask(address, &ClientRequest::new(0, Body::Members), TIMEOUT) {
+    match ask(at(address), &ClientRequest::new(0, Body::Members), TIMEOUT) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
             Err("a member of another cluster answers there".to_owned())
         }
@@ -137,6 +137,8 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),
+                // A client cannot complete a handshake at a peer port.
+                None if error.starts_with(TLS_FAILED) && port != Port::Peer => Err(error),
                 _ => Ok(()),
             }
         }

@@ -1,6 +1,7 @@
 //! `ios cluster`: shows and changes the configuration of a running cluster.
 
 use crate::{
+    client_tls::{at, tls},
     config,
     connection::endpoints,
     exit::{CommandError, Exit},
@@ -49,7 +50,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
 pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
-        let error = match ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Roster), global.timeout) {
+        let error = match ask(at(endpoint.as_str()), &ClientRequest::new(0, Admin::Roster), global.timeout) {
             Ok(ClientResponse::Roster { roster, .. }) => return Some(roster.in_force),
             Ok(ClientResponse::Refused { refusal, .. }) => refusal.to_string(),
             Ok(_) => "it gave an unexpected answer".to_owned(),
@@ -64,7 +65,7 @@ pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
 
 /// A client for configuration changes, connected to the cluster that the command line specifies.
 pub fn operator(global: &Global) -> Result<Operator, CommandError> {
-    Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
+    Ok(Operator::with_tls(endpoints(global)?, global.timeout.into(), tls())?)
 }
 
 /// Changes the configuration, and waits until the new one is in force.

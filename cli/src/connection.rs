@@ -1,12 +1,13 @@
 //! Finds and connects to the cluster given on the command line.
 
 use crate::{
+    client_tls::{at, tls},
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
     exit::{CommandError, Exit},
     options::Global,
 };
 use bytes::Bytes;
-use iosdb_client::driver::{Driver, WRONG_PORT, ask};
+use iosdb_client::driver::{Driver, TLS_FAILED, WRONG_PORT, ask};
 use iosdb_core::{
     Revision, Span,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
@@ -75,7 +76,7 @@ fn local_endpoints() -> Vec<String> {
 /// learned which cluster every other endpoint belongs to.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
-        |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
+        |address: &String| ask(at(address.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
     let answers: Vec<bool> = std::thread::scope(|scope| {
         let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
@@ -85,15 +86,24 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
-/// Fails if every endpoint is the wrong kind of port, because retries cannot help then.
+/// Whether the error of a connection shows the wrong kind of port, or a failure of TLS. Retries help with neither.
+pub fn is_permanent(error: &str) -> bool {
+    error.starts_with(WRONG_PORT) || error.starts_with(TLS_FAILED)
+}
+
+/// Fails if the error at every endpoint [is permanent](is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let wrong_port_error = |endpoint: &String| {
-        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
         let error = std::io::Error::from(answer.err()?).to_string();
-        error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
+        let separator = if error.starts_with(WRONG_PORT) { " is" } else { ":" };
+        is_permanent(&error).then(|| format!("{endpoint}{separator} {error}"))
     };
     let Some(errors) = endpoints.iter().map(wrong_port_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
-    let message = format!("{}. Specify the `client` address of a member with --endpoints", errors.join("; "));
+    let mut message = errors.join("; ");
+    if message.contains(WRONG_PORT) {
+        message += ". Specify the `client` address of a member with --endpoints";
+    }
     Err(CommandError::new(Exit::Unreachable, message))
 }
 
@@ -102,6 +112,11 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
     let invalid =
         |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
     names::resolve(text).map_err(|error| invalid(error.to_string()))
+}
+
+fn new_driver(endpoints: &[String], options: ClientOptions) -> Result<Driver, CommandError> {
+    let driver = Driver::new(endpoints, options.into());
+    Ok(driver.map_err(|error| CommandError::system("create a client", error))?.with_tls(tls()))
 }
 
 /// A client that uses the read mode and the timeout given on the command line.
@@ -125,8 +140,7 @@ impl Connection {
     /// A client of the cluster given on the command line. It connects with the first request.
     pub fn open(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
-        let client = Driver::new(&endpoints, client_options(global).into())
-            .map_err(|error| CommandError::system("create a client", error))?;
+        let client = new_driver(&endpoints, client_options(global))?;
         Ok(Self {
             client,
             options: client_options(global),
@@ -171,15 +185,13 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
             }
-            let has_wrong_port = self.client.connection_errors().any(|(_, error)| error.starts_with(WRONG_PORT));
-            if has_wrong_port
+            if self.client.connection_errors().any(|(_, error)| is_permanent(error))
                 && !std::mem::replace(&mut self.are_ports_checked, true)
                 && let Err(error) = check_ports(&self.endpoints)
             {
                 // The driver is replaced to discard the pending operation. Otherwise the operation would be sent later,
                 // when the interactive client continues.
-                self.client = Driver::new(&self.endpoints, self.options.clone().into())
-                    .map_err(|error| CommandError::system("create a client", error))?;
+                self.client = new_driver(&self.endpoints, self.options.clone())?;
                 self.are_ports_checked = false;
                 return Err(error);
             }

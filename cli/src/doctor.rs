@@ -46,7 +46,7 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
         member: None,
         is_current: true,
         description: why.clone(),
-        next_step: if members.iter().any(|member| member.answer.is_err() && !member.has_wrong_port()) {
+        next_step: if members.iter().any(|member| member.answer.is_err() && !member.has_permanent_error()) {
             "start the stopped members below until a quorum runs; if the disks of too many are lost for good, see \
              `ios recover --help`"
         } else {

@@ -1,6 +1,7 @@
 //! `ios health`: one line for each member, and a last line that shows whether the cluster commits writes.
 
 use crate::{
+    client_tls::at,
     diagnosis::diagnose,
     exit::{CommandError, Exit},
     members::{PolledMember, ask_all, leader, statuses},
@@ -35,7 +36,7 @@ pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
         let left = deadline.map_or(global.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
         let (health, lines) = check_once(&Global { timeout: global.timeout.min(left), ..global.clone() })?;
         let is_last_check = deadline.is_none_or(|deadline| clock.now() >= deadline);
-        if is_last_check || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
+        if is_last_check || have_permanent_errors(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
             break (health, lines);
         }
         pause(WAIT_POLL_INTERVAL);
@@ -72,9 +73,9 @@ fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), Comma
     Ok((health, lines))
 }
 
-/// Whether every endpoint is the wrong kind of port, in which case waiting cannot help.
-fn has_only_wrong_ports(members: &[PolledMember]) -> bool {
-    members.iter().all(PolledMember::has_wrong_port)
+/// Whether every endpoint is the wrong kind of port or fails with TLS, in which case waiting cannot help.
+fn have_permanent_errors(members: &[PolledMember]) -> bool {
+    members.iter().all(PolledMember::has_permanent_error)
 }
 
 /// The reports of all members, and the result of a test commit.
@@ -100,7 +101,7 @@ impl ClusterHealth {
                 // again.
                 return Ok(Self { members: ask_all(global)?, commit });
             }
-            if commit.is_ok() || clock.now() >= deadline || has_only_wrong_ports(&members) {
+            if commit.is_ok() || clock.now() >= deadline || have_permanent_errors(&members) {
                 return Ok(Self { members, commit });
             }
             pause(RETRY_INTERVAL.min(until(clock.now(), deadline)));
@@ -180,12 +181,12 @@ fn test_commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> 
     let address = leader.endpoint.as_str();
     let mut clock = Clock::default();
     let started = clock.now();
-    match ask_member(cluster, address, &ClientRequest::new(0, Body::Register), timeout) {
+    match ask_member(cluster, at(address), &ClientRequest::new(0, Body::Register), timeout) {
         Ok(ClientResponse::Registered { session, .. }) => {
             let latency = clock.now().since(started);
             // If closing fails, the session simply expires.
             let close = ClientRequest::new(0, Body::Close { session });
-            let _ = ask_member(cluster, address, &close, timeout.min(Span::secs(1)));
+            let _ = ask_member(cluster, at(address), &close, timeout.min(Span::secs(1)));
             Ok(latency)
         }
         Ok(ClientResponse::Refused { refusal, .. }) => Err(failed(format!("refuses: {refusal}"))),

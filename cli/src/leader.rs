@@ -3,6 +3,7 @@
 //! Even if the endpoints belong to different clusters, the command goes to members of only one cluster.
 
 use crate::{
+    client_tls::{at, tls},
     connection::endpoints,
     exit::{CommandError, Exit},
     options::Global,
@@ -17,14 +18,14 @@ use std::collections::VecDeque;
 /// Sends `request` to the leader. Returns the leader's endpoint and its answer.
 pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
     let mut candidates: VecDeque<String> = endpoints(global)?.into();
-    let cluster = find_cluster(candidates.make_contiguous(), global.timeout);
+    let cluster = find_cluster(candidates.make_contiguous(), tls().as_ref(), global.timeout);
     let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
     let (mut tried_endpoints, mut errors) = (Vec::new(), Vec::new());
     while let Some(endpoint) = candidates.pop_front() {
         if tried_endpoints.contains(&endpoint) {
             continue;
         }
-        match ask_member(cluster, endpoint.as_str(), request, global.timeout) {
+        match ask_member(cluster, at(endpoint.as_str()), request, global.timeout) {
             Ok(ClientResponse::Refused {
                 refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady), ..
             }) => {
@@ -48,7 +49,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
 
 /// The client address of `node`, as the member at `endpoint` knows it.
 fn client_address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
-    match ask(endpoint, &ClientRequest::new(0, Body::Members), global.timeout).ok()? {
+    match ask(at(endpoint), &ClientRequest::new(0, Body::Members), global.timeout).ok()? {
         ClientResponse::Members { mut members, .. } => members.remove(&node),
         _ => None,
     }

@@ -31,6 +31,7 @@ pub mod bench;
 mod quorum;
 mod inspect;
 pub mod connection;
+mod client_tls;
 mod config;
 pub mod exit;
 pub mod output;
@@ -50,7 +51,7 @@ use arguments::{Arguments, Command};
 use bench::arguments::Bench;
 use clap::CommandFactory;
 use exit::{CommandError, Exit};
-use options::Format;
+use options::{Format, Global};
 use std::process::ExitCode;
 
 /// Runs the command line of this process.
@@ -58,7 +59,7 @@ pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
     let arguments = Arguments::read();
-    let exit = run(arguments).unwrap_or_else(|error| {
+    let exit = run(arguments).map_err(client_tls::with_advice).unwrap_or_else(|error| {
         if !error.message.is_empty() {
             output::notice(format_args!("ios: {error}"));
         }
@@ -68,12 +69,13 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandError> {
+fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, CommandError> {
     let is_serve = matches!(command, Some(Command::Serve(_)));
     if is_serve || matches!(command, Some(Command::Dev(_))) {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
+    start_tls(&mut global, &mut command)?;
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(
@@ -121,4 +123,19 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandErro
         Command::Claim(command) => claims::run(&global, &command),
         Command::Internal(command) => children::run(&command),
     }
+}
+
+/// Applies the options of TLS.
+fn start_tls(global: &mut Global, command: &mut Option<Command>) -> Result<(), CommandError> {
+    let join = match command {
+        Some(Command::Serve(serve)) => serve.join.as_mut(),
+        // The temporary cluster of a benchmark has no TLS.
+        Some(Command::Bench(_)) if bench::local::is_needed(global) => return Ok(()),
+        // These connect to no cluster, so variables that name missing files must not stop them.
+        Some(Command::Dev(_) | Command::Init(_) | Command::Config(_) | Command::Internal(_)) => return Ok(()),
+        Some(Command::Completion { .. } | Command::Version) => return Ok(()),
+        _ => None,
+    };
+    global.tls.strip_schemes(global.endpoints.iter_mut().chain(join))?;
+    client_tls::start(&global.tls)
 }

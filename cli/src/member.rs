@@ -2,6 +2,7 @@
 
 use crate::{
     address_checks::check_change,
+    client_tls::{at, tls},
     cluster::{operator, print_epoch},
     exit::{CommandError, Exit},
     members::ask_all,
@@ -232,7 +233,7 @@ fn cannot_join(endpoint: &str, why: impl Display) -> CommandError {
 
 /// Fetches the cluster's roster from `endpoint`, the value of `--join`.
 pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> {
-    let roster = Operator::connect([endpoint], timeout.into()).and_then(|mut operator| operator.roster());
+    let roster = Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster());
     roster.map_err(|error| match error {
         ChangeError::Unreachable(why) => cannot_join(endpoint, why),
         error => error.into(),
@@ -242,7 +243,7 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
 /// Like [`roster_at`], but fails if a process with this id is already running.
 pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, CommandError> {
     let roster = roster_at(endpoint, timeout)?;
-    let status = ask_status(endpoint, timeout).map_err(|error| cannot_join(endpoint, error))?;
+    let status = ask_status(at(endpoint), timeout).map_err(|error| cannot_join(endpoint, error))?;
     if status.reachable.contains(&id) || roster.learners.contains_key(&id) {
         let why = format!("{id} still runs, with another data directory; stop it first");
         return Err(CommandError::new(Exit::NotDone, why));

@@ -1,8 +1,9 @@
 //! Collects the reports of all members, for `ios status`, `ios health` and `ios doctor`.
 
 use crate::{
+    client_tls::at,
     config::ClusterFile,
-    connection::endpoints,
+    connection::{endpoints, is_permanent},
     exit::CommandError,
     options::Global,
     shell_commands::{as_user, is_service, machine},
@@ -144,7 +145,7 @@ impl PolledMember {
     fn ask(endpoint: String, timeout: Span) -> Self {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
-        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Report), timeout);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Admin::Report), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
@@ -162,6 +163,11 @@ impl PolledMember {
     /// Whether the endpoint answers, but is not a client port.
     pub fn has_wrong_port(&self) -> bool {
         self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
+    }
+
+    /// Whether the endpoint answers, but asking again cannot help.
+    pub fn has_permanent_error(&self) -> bool {
+        self.answer.as_ref().is_err_and(|error| is_permanent(error))
     }
 
     /// Asks this member for a fresh report.

@@ -1,5 +1,6 @@
 //! The options that several commands share, and the parsers of their values.
 
+use crate::client_tls::{TlsOptions, endpoint};
 use clap::{Arg, Args, ValueEnum};
 use iosdb_core::{
     NodeId, Span,
@@ -25,8 +26,10 @@ pub struct Global {
     pub config: Option<PathBuf>,
     /// Connect to these members instead of those in the configuration file. One is enough: it knows the others
     #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',', env = "IOS_ENDPOINTS")]
-    #[arg(value_parser = address)]
+    #[arg(value_parser = endpoint)]
     pub endpoints: Vec<String>,
+    #[command(flatten, next_help_heading = GLOBAL_HEADING)]
+    pub tls: TlsOptions,
     /// Print answers in this format
     #[arg(short, long, global = true, value_name = "FORMAT", env = "IOS_OUTPUT")]
     #[arg(alias = "write-out", short_alias = 'w')]
@@ -51,12 +54,14 @@ impl Global {
     /// `IOS_CONFIG` and `IOS_ENDPOINTS`, which select the cluster, as they must be set for a user's command. An `ios`
     /// call inside that command must use the same cluster as this process, even if an option has overridden the
     /// inherited variables. Returns nothing if this process has inherited neither. An empty variable counts as unset.
+    /// The variables of TLS go with them.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
         let inherited = variables();
-        if all.iter().any(|(name, _)| inherited.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
+        let is_inherited = all.iter().any(|(name, _)| inherited.iter().any(|it| it == name));
+        all.into_iter().chain(self.tls.variables()).filter(|_| is_inherited).collect()
     }
 }
 
@@ -105,7 +110,7 @@ pub struct Serve {
     pub init: bool,
     /// Join the running cluster of the member with this client address, as a new member or in place of a lost disk.
     /// This formats the data directory if it is missing or empty
-    #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "init")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = endpoint, conflicts_with = "init")]
     pub join: Option<String>,
     /// Give the vote of the lost disk to this one as soon as it is up to date
     #[arg(long, requires = "join")]

@@ -1,6 +1,7 @@
 //! `ios transfer`: transfers leadership to another member.
 
 use crate::{
+    client_tls::at,
     exit::{CommandError, Exit},
     leader,
     options::{Format, Global},
@@ -40,7 +41,7 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> 
 
 /// Asks the member at `endpoint` who leads now.
 fn new_leader(endpoint: &str, global: &Global) -> Option<NodeId> {
-    match ask(endpoint, &ClientRequest::new(0, Body::Hello), global.timeout).ok()? {
+    match ask(at(endpoint), &ClientRequest::new(0, Body::Hello), global.timeout).ok()? {
         ClientResponse::Welcome { leader, .. } => leader,
         _ => None,
     }

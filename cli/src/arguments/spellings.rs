@@ -130,11 +130,8 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
     (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the whole wait"),
     (ANY, "--user|--password|--pass|-a", NO_USERS),
-    (
-        ANY,
-        "--cacert|--cert|--key|--tls|--insecure-transport|--insecure-skip-tls-verify",
-        "ios does not speak TLS. Use the `client` address, or etcdctl at an `etcd` address with TLS",
-    ),
+    (ANY, "--key", "the private key of --cert is --cert-key FILE, and that of --etcd-cert is --etcd-key FILE"),
+    (ANY, "--tls|--insecure-transport|--insecure-skip-tls-verify", "--cacert FILE turns on TLS, and verifies members"),
     (ANY, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),
     (ANY, "--scan|--pattern", "to list keys: ios ls PREFIX --keys-only"),
 ];

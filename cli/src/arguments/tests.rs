@@ -173,7 +173,7 @@ fn unsupported_commands_suggest_the_ios_equivalent() {
         ("mget a b", "ios txn 'get A; get B'"),
         ("keys a*b*", "ios ls PREFIX"),
         ("config get save", "ios config show"),
-        ("--cacert ca.crt get k", "does not speak TLS"),
+        ("--cacert ca.crt --cert a.crt --key a.key get k", "is --cert-key FILE"),
         ("-h host set k v", "--endpoints HOST:PORT"),
         ("-p 6379 get k", "--endpoints HOST:PORT"),
     ] {

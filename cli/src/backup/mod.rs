@@ -14,6 +14,7 @@ pub mod target;
 pub use restore::restore;
 
 use crate::{
+    client_tls::{at, tls},
     connection::{Connection, endpoints},
     exit::{CommandError, Exit},
     members::{self, PolledMember},
@@ -141,7 +142,8 @@ impl From<CommandError> for CopyError {
 /// the first line of the backup, and the length of the backup in bytes.
 fn copy_from_any_source(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
     let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
-    let cluster = find_cluster(&endpoints(global)?, global.timeout).map_err(|error| unreachable(error.to_string()))?;
+    let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout)
+        .map_err(|error| unreachable(error.to_string()))?;
     let revision = if is_stale { Revision(0) } else { current_revision(global)? };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = Some(Writer::open(target)?);
@@ -198,7 +200,7 @@ fn copy_from(
     (target, unused_writer): (&Target, &mut Option<Writer>),
     timeout: Span,
 ) -> Result<(Head, u64), CopyError> {
-    let copy = SnapshotCopy::begin(cluster, source.endpoint.as_str(), source.status.applied, timeout)?;
+    let copy = SnapshotCopy::begin(cluster, at(source.endpoint.as_str()), source.status.applied, timeout)?;
     let snapshot = copy.snapshot();
     let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
     let writer = unused_writer.take().map_or_else(|| Writer::open(target), Ok)?;

@@ -1,13 +1,12 @@
 //! Copies the snapshot of one member, block by block, for a backup.
 
 use bytes::Bytes;
-use iosdb_client::driver::DirectConnection;
+use iosdb_client::driver::{DirectConnection, Target};
 use iosdb_core::{
     ClusterId, Index, Span,
     journal::checksum,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal},
 };
-use iosdb_net::names::Address;
 use std::{io, thread, time::Duration};
 
 /// Polling interval while a member is still taking its snapshot, or is overloaded.
@@ -26,14 +25,9 @@ pub struct SnapshotCopy {
 }
 
 impl SnapshotCopy {
-    /// Connects to the member at `address`, and waits until it has a snapshot that covers `min_index`.
-    pub fn begin(
-        cluster: ClusterId,
-        address: impl Into<Address>,
-        min_index: Index,
-        timeout: Span,
-    ) -> io::Result<SnapshotCopy> {
-        let mut connection = DirectConnection::to_member(cluster, &address.into(), timeout)?;
+    /// Connects to `member`, and waits until it has a snapshot that covers `min_index`.
+    pub fn begin(cluster: ClusterId, member: Target, min_index: Index, timeout: Span) -> io::Result<SnapshotCopy> {
+        let mut connection = DirectConnection::to_member(cluster, &member, timeout)?;
         let mut last_written = None;
         loop {
             match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index }))? {

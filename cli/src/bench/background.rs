@@ -1,7 +1,10 @@
 //! Background load: a client on a separate thread holds watches and leases during a measurement.
 
 use super::report::histogram;
-use crate::exit::{CommandError, Exit};
+use crate::{
+    client_tls::tls,
+    exit::{CommandError, Exit},
+};
 use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
@@ -65,7 +68,9 @@ impl BackgroundClient {
         client_options: &ClientOptions,
     ) -> Result<Self, CommandError> {
         let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client_options.clone() };
-        let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
+        let driver = Driver::new(endpoints, options)
+            .map_err(|error| CommandError::system("make a client", error))?
+            .with_tls(tls());
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, ready_receiver) = channel();
         let worker_stop = stop.clone();

@@ -4,6 +4,7 @@
 //! `/proc/PID/fd` lists the sockets of a process. Without `/proc`, or without permission to read it, the servers' CPU
 //! time is reported as unknown.
 
+use crate::client_tls::{at, tls};
 use iosdb_client::driver::{ask, find_cluster};
 use iosdb_core::{
     ClusterId, Span,
@@ -52,7 +53,7 @@ impl Servers {
     /// Finds the local processes of all members of the cluster at `endpoints`.
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
-        let cluster = find_cluster(endpoints, QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
+        let cluster = find_cluster(endpoints, tls().as_ref(), QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
         let reported = cluster.and_then(|cluster| addresses.iter().find_map(|address| ask_members(cluster, *address)));
         if let Some(reported) = reported {
             addresses = reported;
@@ -94,7 +95,7 @@ fn resolve(endpoint: &str) -> Option<SocketAddr> {
 
 /// Asks the member at `address` for the client addresses of all members. `None` if that member is in another cluster.
 fn ask_members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
-    match ask(address, &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
+    match ask(at(address), &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>
         {

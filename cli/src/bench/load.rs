@@ -18,7 +18,10 @@ use super::{
     schedule::Schedule,
     workload::{Length, RequestGenerator, Workload},
 };
-use crate::exit::{CommandError, Exit};
+use crate::{
+    client_tls::tls,
+    exit::{CommandError, Exit},
+};
 use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
@@ -107,7 +110,9 @@ fn new_driver(plan: &Plan) -> Result<Driver, CommandError> {
     let (sessions, connections) = plan.sessions();
     let client = plan.client.clone();
     let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
-    Driver::new(&plan.endpoints, options).map_err(|error| CommandError::system("make a client", error))
+    Driver::new(&plan.endpoints, options)
+        .map(|driver| driver.with_tls(tls()))
+        .map_err(|error| CommandError::system("make a client", error))
 }
 
 fn close_sessions(mut driver: Driver) {

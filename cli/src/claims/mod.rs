@@ -10,6 +10,7 @@ mod requests;
 
 use crate::{
     children::CommandEvent,
+    client_tls::tls,
     connection::{CLOSE_TIMEOUT, check_ports, client_options, endpoints},
     exit::{CommandError, Exit},
     options::Global,
@@ -85,7 +86,7 @@ fn with_store(
 fn connect(global: &Global) -> Result<Store, CommandError> {
     let endpoints = endpoints(global)?;
     check_ports(&endpoints)?;
-    Ok(Store::with_options(endpoints, global.timeout.into(), client_options(global))?)
+    Ok(Store::with_tls(endpoints, global.timeout.into(), client_options(global), tls())?)
 }
 
 enum ClaimEvent {

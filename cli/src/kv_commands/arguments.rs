@@ -234,7 +234,7 @@ fn lease(text: &str) -> Result<LeaseId, String> {
     text.parse().map_err(|_| "the id of a lease is a hexadecimal number, as `ios lease grant` prints it".to_owned())
 }
 
-/// The etcd that is imported, or exported to. The options are those of `etcdctl`.
+/// The etcd that is imported, or exported to.
 #[derive(Args, Clone, Debug)]
 pub struct Etcd {
     /// The address of the etcd, in place of a file
@@ -242,13 +242,13 @@ pub struct Etcd {
     pub address: Option<String>,
     /// For an https:// address: the certificate of the CA that issued etcd's certificate
     #[arg(long, value_name = "FILE", requires = "address")]
-    pub cacert: Option<PathBuf>,
+    pub etcd_cacert: Option<PathBuf>,
     /// The client certificate to present to etcd
-    #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
-    pub cert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
+    pub etcd_cert: Option<PathBuf>,
     /// The private key of that certificate
-    #[arg(long, value_name = "FILE", requires = "cert")]
-    pub key: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    pub etcd_key: Option<PathBuf>,
 }
 
 /// Validates an etcd address, and prepends `http://` if it has no scheme.

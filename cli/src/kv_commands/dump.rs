@@ -8,6 +8,7 @@ use super::{
     outcome_of, outcomes_of,
 };
 use crate::{
+    client_tls::tls,
     connection::{Answer, Connection, endpoints},
     exit::{CommandError, Exit},
     options::{Format, Global},
@@ -54,7 +55,7 @@ pub fn export(
     prefix: &[u8],
     at: Option<u64>,
 ) -> Result<Exit, CommandError> {
-    let cluster = find_cluster(&endpoints(global)?, global.timeout);
+    let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
     let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
     let (mut exported, mut omitted) = (0_u64, 0_u64);

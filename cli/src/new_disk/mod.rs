@@ -13,15 +13,16 @@ pub mod advice;
 mod silence;
 
 use crate::{
+    client_tls::{ADVICE, at, tls},
     cluster::{edit, in_force},
     config::{ClusterFile, Replace},
     exit::{CommandError, Exit},
     member::describe,
-    members::{ask_all, leader, statuses},
+    members::{PolledMember, ask_all, leader, statuses},
     options::{Global, Serve},
     serve_command::ServeCommand,
 };
-use iosdb_client::driver::ask_status;
+use iosdb_client::driver::{TLS_FAILED, ask_status};
 use iosdb_core::{
     Configuration, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
@@ -69,6 +70,8 @@ pub fn await_cluster(
                 // After the old disk has disconnected, the other members refuse a new one for one heartbeat interval.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
+            } else if let Some(why) = members.iter().find_map(tls_error) {
+                wait_log.log(format!("this member waits, because it cannot ask the others: {why}; {ADVICE}"));
             } else {
                 wait_log.log(format!(
                     "this member waits: its data directory is empty, and no other member leads a cluster that it could \
@@ -84,11 +87,16 @@ pub fn await_cluster(
     if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(CommandError::server)? } else { Ok(None) }
 }
 
+fn tls_error(member: &PolledMember) -> Option<String> {
+    let error = member.answer.as_ref().err().filter(|error| error.starts_with(TLS_FAILED))?;
+    Some(format!("{}: {error}", member.endpoint))
+}
+
 /// A disk that has joined the cluster but is not a voter yet.
 pub struct NewDisk {
     global: Global,
     id: NodeId,
-    /// The address at which this process listens for clients.
+    /// The address at which this process serves clients.
     address: String,
     data: PathBuf,
     condition: VoteCondition,
@@ -112,7 +120,9 @@ impl NewDisk {
             Replace::Auto => VoteCondition::Silence(file.replace_after),
             Replace::Manual => VoteCondition::Operator,
         };
-        let address = file.member(id).expect("checked by the caller").client_listen_address().clone();
+        let member = file.member(id).expect("checked by the caller");
+        // A certificate is valid for the advertised address, but not for one such as 0.0.0.0.
+        let address = if tls().is_some() { &member.client } else { member.client_listen_address() }.clone();
         Directory::is_joining(data).then(|| Self {
             global: global.clone(),
             id,
@@ -128,8 +138,15 @@ impl NewDisk {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {
             pause(POLL_INTERVAL);
-            // The member does not answer while it is busy or stopping. The next iteration retries.
-            let Ok(own_status) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
+            let own_status = match ask_status(at(self.address.as_str()), self.global.timeout) {
+                Ok(status) => status,
+                Err(error) if error.to_string().starts_with(TLS_FAILED) => {
+                    wait_log.log(format!("this disk cannot ask for its own status: {error}; {ADVICE}"));
+                    continue;
+                }
+                // The member does not answer while it is busy or stopping. The next iteration retries.
+                Err(_) => continue,
+            };
             match own_status.role {
                 Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
                 Role::Learner => {}

@@ -104,7 +104,7 @@ fn import_errors_state_their_cause() {
     let unused_host = unique_loopback_address();
     for (source, expected_code, text) in [
         (format!("http://{unused_host}:1"), 6, "etcd: Connection refused"),
-        (format!("https://{unused_host}:1"), 2, "needs --cacert"),
+        (format!("https://{unused_host}:1"), 2, "needs --etcd-cacert"),
         (format!("ftp://{unused_host}:1"), 2, "begins with http:// or https://"),
         ("nowhere".to_owned(), 2, "is not an address"),
         // The peer port speaks another protocol.

@@ -22,6 +22,7 @@
 //! | [`Store`] | the key-value store; each call blocks its thread |
 //! | [`asynchronous::Store`] | the same methods for tokio; needs the feature `tokio` |
 //! | [`Operator`] | changes the members and settings of a cluster |
+//! | [`Tls`] | the certificates for [`Store::with_tls`]; needs the feature `tls` |
 //!
 //! The address of one member is enough. The client finds the leader and retries after a failover, and its session
 //! prevents a write from being executed twice. After an error, [`StoreError::effect`] says whether the write was done,
@@ -29,6 +30,7 @@
 //!
 //! Benchmarks, and clients of services other than the store, use the module [`driver`].
 
+mod addresses;
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
 // The blocking store runs the futures of this module, so the module is compiled even without the feature `tokio`.
@@ -52,6 +54,9 @@ pub use iosdb_core::{
     client::{ClientOptions, WhyNotDone, WhyUnknown},
     message::Refusal,
 };
+pub use iosdb_net::tls::ClientTls as Tls;
+#[cfg(feature = "tls")]
+pub use iosdb_net::tls::TlsFileError;
 pub use iosdb_store::{
     BriefReply, ExecutionError, Relation,
     recipes::{Fence, Leader},

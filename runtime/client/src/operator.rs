@@ -1,7 +1,11 @@
 //! Changes the configuration of a running cluster: reads the leader's roster, edits it, requests the change, and waits
 //! until it is in force. A leader that is to be removed transfers its leadership first.
 
-use crate::driver::{AskError, ask_member, find_cluster};
+use crate::{
+    Tls,
+    addresses::parse_addresses,
+    driver::{AskError, Target, ask_member, find_cluster},
+};
 use iosdb_core::{
     Change, ChangeProgress, ClusterId, Edit, EditError, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse},
@@ -60,6 +64,7 @@ pub struct EditOutcome {
 #[derive(Debug)]
 pub struct Operator {
     cluster: ClusterId,
+    tls: Option<Tls>,
     /// The addresses passed to `connect`, and the client addresses of all known members. The leader's comes first.
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
@@ -74,10 +79,25 @@ impl Operator {
     /// Finds the cluster. `addresses` are the `host:port` of one or more members. This call and each later change fail
     /// if they take longer than `timeout`.
     pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
-        let endpoints: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
+        Self::with_tls(addresses, timeout, None)
+    }
+
+    /// Like [`Operator::connect`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    pub fn with_tls(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        tls: impl Into<Option<Tls>>,
+    ) -> Result<Self, ChangeError> {
+        let tls = tls.into();
+        let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Unreachable)?;
         let (clock, timeout) = (Clock::default(), Span::from(timeout));
-        let cluster = find_cluster(&endpoints, timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
-        Ok(Self { cluster, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
+        let cluster =
+            find_cluster(&endpoints, tls.as_ref(), timeout).map_err(|why| ChangeError::Unreachable(why.to_string()))?;
+        Ok(Self { cluster, tls, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
+    }
+
+    fn target(&self, endpoint: &str) -> Target {
+        Target { address: endpoint.into(), tls: self.tls.clone() }
     }
 
     /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
@@ -109,7 +129,7 @@ impl Operator {
     }
 
     fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
-        match ask_member(self.cluster, endpoint, &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT) {
+        match ask_member(self.cluster, self.target(endpoint), &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT) {
             Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
             Ok(_) => Err("it gave an unexpected answer".to_owned()),
             Err(error) => Err(io::Error::from(error).to_string()),
@@ -173,7 +193,7 @@ impl Operator {
 
     fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let time_left = self.deadline.since(self.clock.now()).max(ROSTER_TIMEOUT);
-        ask_member(self.cluster, self.endpoints[0].as_str(), request, time_left)
+        ask_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
     }
 
     /// Waits until the epoch of `change` is in force. If the change lists the voting disks, this also waits until the

@@ -61,6 +61,7 @@ fn invalid_arguments_are_errors_and_do_not_panic() {
     assert!(message(&[]).contains("no address"));
     assert!(message(&["localhost"]).contains("\"localhost\" is not HOST:PORT"));
     assert!(message(&["http://localhost:2379"]).contains("is not HOST:PORT"));
+    assert!(message(&["https://localhost:2379"]).contains("create the client with `with_tls`"));
     let store = Store::new(["[::1]:1"], timeout).unwrap();
     assert!(matches!(store.semaphore("pool", 0).acquire(), Err(StoreError::Invalid(_))));
 }

@@ -7,7 +7,7 @@
 use mio::Waker;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    io,
+    fmt, io,
     net::{SocketAddr, ToSocketAddrs},
     sync::{
         Arc,
@@ -36,6 +36,15 @@ impl From<SocketAddr> for Address {
     }
 }
 
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Fixed(address) => address.fmt(f),
+            Address::Named(name) => name.fmt(f),
+        }
+    }
+}
+
 impl Address {
     /// Resolves the address to one or more socket addresses, waiting at most `timeout`.
     pub fn find(&self, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
@@ -56,6 +65,11 @@ fn wait_for(results: &Receiver<io::Result<Vec<SocketAddr>>>, timeout: Duration) 
         RecvTimeoutError::Timeout => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
         RecvTimeoutError::Disconnected => Err(io::Error::other("the lookup has failed")),
     })
+}
+
+/// The host in `host:port`, without the brackets of an IPv6 address.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 /// Resolves `host:port` and returns the first address. Blocks without a timeout.

@@ -9,15 +9,25 @@ impl Certificates {
     }
 }
 
+/// The TLS files of a client. Only the feature `tls` provides a way to make one.
+#[derive(Clone, Debug)]
+pub enum ClientTls {}
+
+impl ClientTls {
+    pub fn session(&self, _: &str) -> std::io::Result<Session> {
+        match *self {}
+    }
+}
+
 #[derive(Debug)]
 pub enum Session {}
 
 impl Session {
-    pub(crate) fn receive(&mut self, _: &[u8], _: impl FnMut(&[u8])) -> Result<(), String> {
+    pub fn receive(&mut self, _: &[u8], _: impl FnMut(&[u8])) -> Result<(), String> {
         match *self {}
     }
 
-    pub(crate) fn send(&mut self, _: &[u8]) {}
+    pub fn send(&mut self, _: &[u8]) {}
 
     pub(crate) fn unsent(&self) -> usize {
         match *self {}
@@ -25,7 +35,7 @@ impl Session {
 
     pub(crate) fn close(&mut self) {}
 
-    pub(crate) fn take_output(&mut self) -> Vec<u8> {
+    pub fn take_output(&mut self) -> Vec<u8> {
         match *self {}
     }
 }

@@ -54,8 +54,8 @@ impl From<FrameError> for StreamError {
 
 impl<M: Framed> Stream<M> {
     /// Wraps a connection that is established, or being established.
-    pub fn new(socket: TcpStream) -> Self {
-        Self { pipe: Pipe::new(socket), reader: FrameReader::default() }
+    pub fn new(pipe: Pipe) -> Self {
+        Self { pipe, reader: FrameReader::default() }
     }
 
     pub fn pipe(&self) -> &Pipe {

@@ -166,7 +166,7 @@ fn write_large_value(global: &Global) -> Result<(), CommandError> {
 
 fn leader(endpoints: &[String]) -> Result<SocketAddr, CommandError> {
     let addresses: Vec<SocketAddr> = endpoints.iter().map(|text| resolve(text)).collect::<Result<_, _>>()?;
-    let cluster = find_cluster(endpoints, STATUS_TIMEOUT.times(endpoints.len() as u64));
+    let cluster = find_cluster(endpoints, None, STATUS_TIMEOUT.times(endpoints.len() as u64));
     let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, why.to_string()))?;
     let is_leader = |address: &SocketAddr| {
         let status = ask_status(*address, STATUS_TIMEOUT);

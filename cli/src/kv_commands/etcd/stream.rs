@@ -4,8 +4,8 @@ use crate::{
     exit::{CommandError, Exit},
     kv_commands::arguments::Etcd,
 };
-use iosdb_net::tls::client_config;
-use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
+use iosdb_net::tls::{client_config, connect};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::{
     io::{self, ErrorKind, Read, Write},
     net::TcpStream,
@@ -22,18 +22,18 @@ pub enum Stream {
 
 /// Reads the certificates given on the command line for `url`.
 pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
-    let ca_path = match (url.starts_with("https://"), &options.cacert) {
+    let ca_path = match (url.starts_with("https://"), &options.etcd_cacert) {
         (false, None) => return Ok(None),
         (true, Some(path)) => path,
         (true, None) => {
-            let why = "an https:// address needs --cacert, with the CA certificate of etcd";
+            let why = "an https:// address needs --etcd-cacert, with the CA certificate of etcd";
             return Err(CommandError::new(Exit::Usage, why));
         }
         (false, Some(_)) => {
-            return Err(CommandError::new(Exit::Usage, "--cacert requires an address that begins with https://"));
+            return Err(CommandError::new(Exit::Usage, "--etcd-cacert requires an address that begins with https://"));
         }
     };
-    let client_identity = options.cert.as_deref().zip(options.key.as_deref());
+    let client_identity = options.etcd_cert.as_deref().zip(options.etcd_key.as_deref());
     let config = client_config(ca_path, client_identity, b"h2")
         .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(Some(Arc::new(config)))
@@ -43,9 +43,7 @@ impl Stream {
     /// Wraps a socket that is connected to `address` (`host:port`). If `tls` is set, performs the TLS handshake.
     pub fn new(mut socket: TcpStream, address: &str, tls: &Tls) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(socket)) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let mut connection = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
+        let mut connection = connect(config.clone(), address)?;
         connection.complete_io(&mut socket).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"),
             _ => error,

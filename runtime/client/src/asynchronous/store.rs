@@ -2,6 +2,8 @@
 
 use super::{Election, Lease, Lock, Watch};
 use crate::{
+    Tls,
+    addresses::parse_addresses,
     entry::{Entry, LeaseInfo, Value, entries},
     error::StoreError,
     transaction::{Committed, Compare, Transaction},
@@ -42,10 +44,20 @@ impl Store {
         timeout: Duration,
         options: ClientOptions,
     ) -> Result<Self, StoreError> {
-        let addresses: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
-        check_addresses(&addresses).map_err(StoreError::Invalid)?;
+        Self::with_tls(addresses, timeout, options, None)
+    }
+
+    /// Like [`Store::with_options`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    pub fn with_tls(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        options: ClientOptions,
+        tls: impl Into<Option<Tls>>,
+    ) -> Result<Self, StoreError> {
+        let tls = tls.into();
+        let addresses = parse_addresses(addresses, tls.is_some()).map_err(StoreError::Invalid)?;
         options.check().map_err(|error| StoreError::Invalid(error.to_string()))?;
-        Ok(Self { worker: Arc::new(Worker::start(&addresses, options)?), timeout: timeout.into() })
+        Ok(Self { worker: Arc::new(Worker::start(&addresses, options, tls)?), timeout: timeout.into() })
     }
 
     /// Returns a clone that uses a different timeout for its requests.
@@ -322,17 +334,6 @@ impl Range {
             next = next_page(&request, *first_revision.get_or_insert(revision), &reply);
         }
         Ok(())
-    }
-}
-
-fn check_addresses(addresses: &[String]) -> Result<(), String> {
-    let is_valid = |address: &&String| {
-        address.rsplit_once(':').is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok())
-    };
-    match addresses.iter().find(|address| !is_valid(address)) {
-        Some(address) => Err(format!("the address \"{address}\" is not HOST:PORT, such as 10.0.0.1:7200")),
-        None if addresses.is_empty() => Err("no address is given; give the HOST:PORT of a member".to_owned()),
-        None => Ok(()),
     }
 }
 

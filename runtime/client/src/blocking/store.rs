@@ -2,7 +2,7 @@
 
 use super::{Election, Lease, Lock, block_on};
 use crate::{
-    asynchronous,
+    Tls, asynchronous,
     entry::{Change, Entry, LeaseInfo, Value},
     error::StoreError,
     transaction::{Committed, Transaction},
@@ -31,6 +31,16 @@ impl Store {
         options: ClientOptions,
     ) -> Result<Self, StoreError> {
         asynchronous::Store::with_options(addresses, timeout, options).map(Self)
+    }
+
+    /// Like [`Store::with_options`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    pub fn with_tls(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        options: ClientOptions,
+        tls: impl Into<Option<Tls>>,
+    ) -> Result<Self, StoreError> {
+        asynchronous::Store::with_tls(addresses, timeout, options, tls).map(Self)
     }
 
     /// Returns a clone that uses a different timeout for its requests.

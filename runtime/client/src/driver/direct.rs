@@ -3,6 +3,7 @@
 //! [`ask`] accepts an answer from any node. Commands that change something use [`ask_member`], which first checks that
 //! the node belongs to the intended cluster.
 
+use crate::Tls;
 use iosdb_core::{
     Caller, ClusterId, Span, Time,
     client::ClusterChoice,
@@ -12,6 +13,7 @@ use iosdb_core::{
 use iosdb_net::{
     clock::{Clock, until},
     names::Address,
+    tls::Session,
 };
 use std::{
     io::{self, Read, Write},
@@ -25,10 +27,25 @@ const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The prefix of the error reported when a member of another cluster answers at an address.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
+/// The prefix of the errors reported when the two sides do not agree on TLS, or do not trust each other.
+pub const TLS_FAILED: &str = "no TLS connection";
+
+/// A node's client address, and how to connect to it. An address by itself converts to a target without TLS.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub address: Address,
+    pub tls: Option<Tls>,
+}
+
+impl<A: Into<Address>> From<A> for Target {
+    fn from(address: A) -> Self {
+        Self { address: address.into(), tls: None }
+    }
+}
 
 /// Asks a node for its status.
-pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Status> {
-    match ask(address, &ClientRequest::new(0, Admin::Status), timeout)? {
+pub fn ask_status(target: impl Into<Target>, timeout: Span) -> io::Result<Status> {
+    match ask(target, &ClientRequest::new(0, Admin::Status), timeout)? {
         ClientResponse::Status { status, .. } => Ok(*status),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
         _ => Err(io::Error::other("it sent an unexpected response")),
@@ -36,8 +53,8 @@ pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Stat
 }
 
 /// Asks a node for its status and for information about its machine.
-pub fn ask_report(address: impl Into<Address>, timeout: Span) -> io::Result<Report> {
-    match ask(address, &ClientRequest::new(0, Admin::Report), timeout)? {
+pub fn ask_report(target: impl Into<Target>, timeout: Span) -> io::Result<Report> {
+    match ask(target, &ClientRequest::new(0, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
         ClientResponse::Refused { refusal, .. } => Err(io::Error::other(refusal.to_string())),
         _ => Err(io::Error::other("it sent an unexpected response")),
@@ -45,29 +62,30 @@ pub fn ask_report(address: impl Into<Address>, timeout: Span) -> io::Result<Repo
 }
 
 /// Sends a request that needs no session, and returns the node's first response.
-pub fn ask(address: impl Into<Address>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    DirectConnection::open(&address.into(), timeout)?.ask(request)
+pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
+    DirectConnection::open(&target.into(), timeout)?.ask(request)
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
 pub fn ask_member(
     cluster: ClusterId,
-    address: impl Into<Address>,
+    target: impl Into<Target>,
     request: &ClientRequest,
     timeout: Span,
 ) -> Result<ClientResponse, AskError> {
-    DirectConnection::to_member(cluster, &address.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
+    DirectConnection::to_member(cluster, &target.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
 }
 
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
 /// says which address belongs to which cluster, or why no node answers.
-pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId> {
+pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> io::Result<ClusterId> {
     let mut clock = Clock::default();
     let deadline = clock.now() + timeout;
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
         let time_left = deadline.since(clock.now()).min(FIND_CLUSTER_TIMEOUT);
-        match ask(address.as_str(), &ClientRequest::new(0, Body::Members), time_left) {
+        let target = Target { address: address.as_str().into(), tls: tls.cloned() };
+        match ask(target, &ClientRequest::new(0, Body::Members), time_left) {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
                 choice.record_response(address, node, cluster, &members)
             }
@@ -88,14 +106,15 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
 #[derive(Debug)]
 pub struct DirectConnection {
     socket: TcpStream,
+    tls: Option<Session>,
     clock: Clock,
     deadline: Time,
 }
 
 impl DirectConnection {
     /// Connects to a node. Fails unless the node belongs to `cluster`.
-    pub fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
-        let mut connection = Self::open(address, timeout)?;
+    pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> io::Result<Self> {
+        let mut connection = Self::open(target, timeout)?;
         match connection.ask(&ClientRequest::new(0, Body::Members))? {
             ClientResponse::Members { cluster: Some(actual), .. } if actual.id == cluster => Ok(connection),
             ClientResponse::Members { cluster: Some(actual), .. } => {
@@ -115,12 +134,13 @@ impl DirectConnection {
         self.clock.now() >= self.deadline
     }
 
-    fn open(address: &Address, timeout: Span) -> Result<Self, AskError> {
+    fn open(Target { address, tls }: &Target, timeout: Span) -> Result<Self, AskError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
         let socket = connect_until(address, &mut clock, deadline).map_err(AskError::NotDelivered)?;
         socket.set_nodelay(true).map_err(AskError::NotDelivered)?;
-        Ok(Self { socket, clock, deadline })
+        let tls = tls.as_ref().map(|tls| tls.session(&address.to_string())).transpose();
+        Ok(Self { socket, tls: tls.map_err(AskError::NotDelivered)?, clock, deadline })
     }
 
     /// Sends a request and returns the first response.
@@ -128,9 +148,51 @@ impl DirectConnection {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
         let frame = encoder.encode(&request).map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
-        let sent = self.socket.write_all(&frame.concat());
-        let answer = sent.and_then(|()| read_response(&mut self.socket, &mut self.clock, self.deadline));
-        answer.map_err(AskError::NoAnswer)
+        self.send(&frame.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
+    }
+
+    /// Sends `plain`, and whatever TLS has to send. During the handshake, the session holds `plain` back.
+    fn send(&mut self, plain: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(plain) };
+        tls.send(plain);
+        self.socket.write_all(&tls.take_output())
+    }
+
+    fn read_response(&mut self) -> io::Result<ClientResponse> {
+        let (mut reader, mut payloads) = (FrameReader::<ClientResponse>::default(), SmallPayloads::default());
+        let (mut scratch, mut decrypted) = ([0; 1 << 16], Vec::new());
+        loop {
+            let read = self.read(&mut scratch)?;
+            let mut bytes = &scratch[..read];
+            if let Some(tls) = &mut self.tls {
+                decrypted.clear();
+                let received = tls.receive(bytes, |plain| decrypted.extend_from_slice(plain));
+                // After an error, the output is an alert that tells the member why.
+                let sent = self.send(&[]);
+                received.map_err(|why| io::Error::other(format!("{TLS_FAILED}: {why}"))).and(sent)?;
+                bytes = &decrypted;
+            }
+            if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(decode_error)? {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Reads at least one byte from the socket, by the deadline.
+    fn read(&mut self, scratch: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let time_left = until(self.clock.now(), self.deadline);
+            if time_left.is_zero() {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            self.socket.set_read_timeout(Some(time_left))?;
+            return match self.socket.read(scratch) {
+                Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other end")),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
+                result => result,
+            };
+        }
     }
 }
 
@@ -176,29 +238,6 @@ impl From<AskError> for io::Error {
     }
 }
 
-fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> io::Result<ClientResponse> {
-    let (mut reader, mut payloads) = (FrameReader::<ClientResponse>::default(), SmallPayloads::default());
-    let mut scratch = [0; 1 << 16];
-    loop {
-        let time_left = until(clock.now(), deadline);
-        if time_left.is_zero() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        socket.set_read_timeout(Some(time_left))?;
-        let read = match socket.read(&mut scratch) {
-            Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other end")),
-            Ok(read) => read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
-            Err(error) => return Err(error),
-        };
-        let mut bytes = &scratch[..read];
-        if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(decode_error)? {
-            return Ok(response);
-        }
-    }
-}
-
 fn frame_io_error(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
 }
@@ -209,7 +248,7 @@ pub(super) fn decode_error(error: FrameError) -> io::Error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
         FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",
         // The first byte of a TLS alert record.
-        FrameError::Magic(0x15) => "it speaks TLS, as an `etcd` address may",
+        FrameError::Magic(0x15) => return io::Error::other(format!("{TLS_FAILED}: it speaks only TLS")),
         FrameError::Magic(_) => "it speaks another protocol",
         _ => return frame_io_error(error),
     };

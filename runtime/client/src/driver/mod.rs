@@ -29,9 +29,11 @@ mod routes;
 mod shared_connection;
 
 pub use direct::{
-    AskError, DirectConnection, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect, find_cluster,
+    AskError, DirectConnection, TLS_FAILED, Target, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect,
+    find_cluster,
 };
 
+use crate::Tls;
 use bytes::Bytes;
 use direct::{OTHER_CLUSTER, decode_error};
 use inputs::Inputs;
@@ -45,7 +47,7 @@ use iosdb_core::{
     wire::Encoder,
 };
 use iosdb_net::{
-    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
+    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, Pipe, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
     clock::Clock,
     enqueue_once,
     names::{Address, Resolver},
@@ -169,6 +171,7 @@ pub struct Driver {
     connection_errors: BTreeMap<String, String>,
     /// The addresses that were passed to [`Driver::new`].
     initial_addresses: Vec<String>,
+    tls: Option<Tls>,
 }
 
 /// One session: a client state machine from `core/`, and the connections that it uses.
@@ -238,7 +241,14 @@ impl Driver {
             io_batch: IoBatch::with_min(BATCH_MIN),
             connection_errors: BTreeMap::new(),
             initial_addresses: addresses.to_owned(),
+            tls: None,
         })
+    }
+
+    /// With `tls`, every connection uses TLS, also those to the addresses that the client learns from the members.
+    #[must_use]
+    pub fn with_tls(self, tls: Option<Tls>) -> Self {
+        Self { tls, ..self }
     }
 
     /// The current time of this driver's clock, on which all its deadlines are based.
@@ -541,7 +551,7 @@ impl Driver {
 
     fn open_connection(&mut self, lane: usize, endpoint: EndpointId, addresses: Vec<SocketAddr>) {
         let (mut untried, key) = (addresses.into_iter(), self.connections.next_key());
-        let stream = match self.connect(key, &mut untried) {
+        let stream = match self.connect(key, &self.lanes[lane].addresses[endpoint.0], &mut untried) {
             Ok(stream) => stream,
             Err(error) => return self.fail_to_attach(lane, endpoint, &error),
         };
@@ -551,10 +561,20 @@ impl Driver {
         self.connections.insert(SharedConnection::new(stream, address, untried, group, (lane, endpoint)));
     }
 
-    /// Starts a non-blocking connect to the first address. If that fails at once, tries the next one.
-    fn connect(&self, key: u64, candidates: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
+    /// Starts a non-blocking connect to the first address. If that fails at once, tries the next one. `name` is the
+    /// `host:port` that resolved to `candidates`.
+    fn connect(
+        &self,
+        key: u64,
+        name: &str,
+        candidates: &mut vec::IntoIter<SocketAddr>,
+    ) -> io::Result<Stream<ClientResponse>> {
         let begin = |address| {
-            let mut stream = Stream::new(TcpStream::connect(address)?);
+            let pipe = Pipe::new(TcpStream::connect(address)?);
+            let mut stream = Stream::new(match &self.tls {
+                Some(tls) => pipe.with_tls(tls.session(name)?),
+                None => pipe,
+            });
             let interest = Interest::READABLE | Interest::WRITABLE;
             self.poll.registry().register(stream.socket(), Token(key as usize), interest)?;
             Ok(stream)
@@ -609,7 +629,7 @@ impl Driver {
                 Err(error) => return self.try_next_address(key, error),
             }
         }
-        let SharedConnection { stream, lanes, is_ready, last_notified_at, .. } = connection;
+        let SharedConnection { stream, lanes, is_ready, has_unsent, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
         let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
             if response.is_announcement() {
@@ -629,6 +649,10 @@ impl Driver {
             *last_notified_at = now;
             lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
         }
+        // A TLS handshake answers what it has read.
+        if stream.queued() > 0 {
+            enqueue_once(&mut self.connections_to_flush, has_unsent, key);
+        }
         match read {
             Ok(()) if stream.is_readable() => {
                 *is_ready = true;
@@ -642,8 +666,8 @@ impl Driver {
     /// After a failed attempt, connects to the next address that the host name resolved to.
     fn try_next_address(&mut self, key: u64, error: io::Error) {
         let Some(connection) = self.connections.get_mut(key) else { return };
-        let mut untried = std::mem::take(&mut connection.untried_addresses);
-        match self.connect(key, &mut untried) {
+        let (mut untried, name) = (std::mem::take(&mut connection.untried_addresses), connection.address.clone());
+        match self.connect(key, &name, &mut untried) {
             Ok(stream) => {
                 let connection = self.connections.get_mut(key).expect("the connection was just looked up");
                 (connection.stream, connection.untried_addresses) = (stream, untried);
@@ -677,6 +701,7 @@ impl Driver {
         }
         let error = match lost {
             StreamError::Frame(error) => decode_error(*error).to_string(),
+            StreamError::Pipe(PipeError::Tls(why)) => format!("{TLS_FAILED}: {why}"),
             StreamError::Pipe(error) => error.to_string(),
         };
         self.connection_errors.insert(connection.address, error);

@@ -8,6 +8,7 @@ mod recipes;
 mod thread;
 
 use crate::{
+    Tls,
     driver::{Driver, WatchEvent},
     error::StoreError,
     monitor::{Monitor, Publisher, monitor},
@@ -87,10 +88,10 @@ enum Command {
 }
 
 impl Worker {
-    pub fn start(addresses: &[String], client: ClientOptions) -> Result<Self, StoreError> {
+    pub fn start(addresses: &[String], client: ClientOptions, tls: Option<Tls>) -> Result<Self, StoreError> {
         // Calls get a quarter of the driver's capacity. The rest is reserved for locks and leases.
         let calls_max = client.operations_max.div_ceil(4);
-        let driver = Driver::new(addresses, client.into()).map_err(StoreError::Io)?;
+        let driver = Driver::new(addresses, client.into()).map_err(StoreError::Io)?.with_tls(tls);
         let shared = Arc::new(Shared { waker: driver.waker(), queue: Mutex::default(), seems_replaced: false.into() });
         let (running, thread) = monitor(());
         let event_loop = thread::EventLoop::new(driver, shared.clone(), calls_max);
@@ -242,7 +243,7 @@ mod tests {
     fn full_worker() -> (Worker, TcpListener) {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
-        let worker = Worker::start(&[silent.local_addr().unwrap().to_string()], options).unwrap();
+        let worker = Worker::start(&[silent.local_addr().unwrap().to_string()], options, None).unwrap();
         // The first call stays in the driver after its future is dropped.
         let mut first = Box::pin(write(&worker, Span::secs(600)));
         poll_once(first.as_mut());

@@ -1,9 +1,10 @@
 //! TLS for a [`Pipe`](crate::Pipe), as server and as client.
 //!
-//! A [`Session`] is a state machine over bytes. [`Certificates`] reloads a server's files when they change, and
-//! [`verify`] checks the certificates of the other side.
+//! A [`Session`] is a state machine over bytes. [`Certificates`] has the files of a member and [`ClientTls`] those of a
+//! client. Both reload them when they change. [`verify`] checks the certificates of the other side.
 
 mod certificate;
+mod client;
 mod provider;
 mod reload;
 mod session;
@@ -11,6 +12,7 @@ mod session;
 mod tests;
 mod verify;
 
+pub use client::{ClientTls, client_config, connect};
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
 
@@ -18,8 +20,7 @@ use crate::NATIVE_ALPN;
 use certificate::Certificate;
 use provider::{provider, signing_key};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -67,6 +68,8 @@ impl fmt::Display for TlsFileError {
     }
 }
 
+impl std::error::Error for TlsFileError {}
+
 /// The contents of the files.
 #[derive(Clone, PartialEq, Eq)]
 struct Contents {
@@ -109,30 +112,6 @@ impl TlsFiles {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()];
         Ok(LoadedFiles { config: Arc::new(config), chain, authorities })
     }
-}
-
-/// The configuration of a client that speaks the protocol `alpn`. It takes the same files as `etcdctl`: the
-/// trusted CA certificate, and the client's own certificate with its private key.
-pub fn client_config(
-    authority: &Path,
-    certificate_and_key: Option<(&Path, &Path)>,
-    alpn: &[u8],
-) -> Result<ClientConfig, TlsFileError> {
-    let config = ClientConfig::builder_with_provider(provider());
-    let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
-    let trusted = certificates(authority, &read(authority)?)?;
-    let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
-    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| file_error(authority, error.to_string()))?;
-    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
-    let mut config = match certificate_and_key {
-        Some((certificate, key)) => {
-            let chain = certificates(certificate, &read(certificate)?)?;
-            config.with_client_cert_resolver(identity((certificate, &chain), (key, &read(key)?))?)
-        }
-        None => config.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![alpn.to_vec()];
-    Ok(config)
 }
 
 fn file_error(path: &Path, why: String) -> TlsFileError {

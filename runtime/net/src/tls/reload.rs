@@ -8,10 +8,12 @@ use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsFiles,
     certificate::{Certificate, SERVER_AUTH, date},
     file_error,
+    verify::Side,
 };
 use crate::{
     clock::{Clock, unix_ns},
     log_limiter::LogLimiter,
+    names::host_of,
 };
 use iosdb_core::Time;
 use rustls::{
@@ -104,7 +106,7 @@ impl Certificates {
     /// The server's side of a new connection.
     pub fn session(&self) -> io::Result<Session> {
         let config = lock(&self.shared).config.clone();
-        Ok(Session::new(ServerConnection::new(config).map_err(io::Error::other)?.into()))
+        Ok(Session::new(ServerConnection::new(config).map_err(io::Error::other)?.into(), Side::Server))
     }
 }
 
@@ -136,8 +138,7 @@ impl Reloader {
     pub fn new(files: TlsFiles, address: Option<&str>, unix_seconds: u64) -> Result<Self, TlsFileError> {
         let contents_in_use = files.read()?;
         let loaded = files.load(&contents_in_use)?;
-        let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
-        let host = host.and_then(|host| ServerName::try_from(host.to_owned()).ok());
+        let host = address.and_then(|address| ServerName::try_from(host_of(address).to_owned()).ok());
         let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status: TlsStatus::default() }));
         let failure_log = LogLimiter::default();
         let reloader = Self { files, host, contents_in_use, loaded, last_read: None, shared, failure_log };

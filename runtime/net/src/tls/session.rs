@@ -1,16 +1,17 @@
 //! The TLS state of one connection, without any I/O.
 
-use super::{certificate::Certificate, verify};
-use rustls::{ClientConfig, ClientConnection, Connection, pki_types::ServerName};
-use std::{
-    io::{self, BufRead, Write},
-    sync::Arc,
+use super::{
+    certificate::Certificate,
+    verify::{self, Side},
 };
+use rustls::Connection;
+use std::io::{BufRead, Write};
 
 /// One side of a TLS connection, for [`Pipe::with_tls`](crate::Pipe::with_tls).
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
+    side: Side,
     /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not just a probe of whether the port is open.
@@ -22,16 +23,17 @@ pub struct Session {
 }
 
 impl Session {
-    /// The client's side of a connection to `host`, which is a DNS name or an IP address.
-    pub fn client(config: Arc<ClientConfig>, host: &str) -> io::Result<Self> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        Ok(Self::new(ClientConnection::new(config, name).map_err(io::Error::other)?.into()))
-    }
-
-    pub(super) fn new(mut connection: Connection) -> Self {
+    pub(super) fn new(mut connection: Connection, side: Side) -> Self {
         // The owner of the pipe limits how much output it queues, so `rustls` needs no limit.
         connection.set_buffer_limit(None);
-        Self { connection, unsent: Vec::new(), has_received_data: false, is_failure_reported: false, failure: None }
+        Self {
+            connection,
+            side,
+            unsent: Vec::new(),
+            has_received_data: false,
+            is_failure_reported: false,
+            failure: None,
+        }
     }
 
     /// The protocol that both sides have agreed on in the handshake.
@@ -55,7 +57,7 @@ impl Session {
     }
 
     /// Decrypts received bytes, and passes them to `consume`. After an error, the output has an alert for the peer.
-    pub(crate) fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
+    pub fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
         self.has_received_data = true;
         while !bytes.is_empty() {
             // `rustls` reads nothing after the other side has closed the session.
@@ -64,7 +66,7 @@ impl Session {
             }
             self.connection
                 .process_new_packets()
-                .map_err(|error| self.failure.insert(verify::explain(&error)).clone())?;
+                .map_err(|error| self.failure.insert(verify::explain(&error, self.side)).clone())?;
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let length = plain.len();
@@ -76,7 +78,7 @@ impl Session {
     }
 
     /// Queues plaintext for [`Session::take_output`].
-    pub(crate) fn send(&mut self, plain: &[u8]) {
+    pub fn send(&mut self, plain: &[u8]) {
         self.unsent.extend_from_slice(plain);
     }
 
@@ -92,7 +94,7 @@ impl Session {
     }
 
     /// Encrypted bytes for the socket.
-    pub(crate) fn take_output(&mut self) -> Vec<u8> {
+    pub fn take_output(&mut self) -> Vec<u8> {
         self.encrypt();
         let mut output = Vec::new();
         while self.connection.wants_write() {
@@ -114,6 +116,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustls::ClientConfig;
 
     #[test]
     fn failed_handshake_is_reported_once() {
@@ -121,7 +124,7 @@ mod tests {
             .with_safe_default_protocol_versions()
             .unwrap();
         let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-        let mut session = Session::client(Arc::new(config), "h").unwrap();
+        let mut session = Session::new(super::super::connect(config.into(), "h:1").unwrap().into(), Side::Client);
         let has_reported = [(); 2].map(|()| {
             assert!(session.receive(b"this is no TLS", |_| {}).is_err());
             session.take_handshake_failure().is_some()

@@ -86,10 +86,10 @@ fn pipes_speak_tls_as_client_and_as_server() {
     let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
     let mut listener = listener.with_tls(Some(Certificates::watch(fixture.files.clone(), None).unwrap()));
     let TlsFiles { certificate, key, client_ca } = &fixture.files;
-    let config = client_config(client_ca.as_ref().unwrap(), Some((certificate, key)), NATIVE_ALPN).unwrap();
+    let tls = ClientTls::with_certificate(client_ca.as_ref().unwrap(), certificate, key).unwrap();
     let socket = std::net::TcpStream::connect(listener.address().unwrap()).unwrap();
     socket.set_nonblocking(true).unwrap();
-    let session = Session::client(Arc::new(config), "localhost").unwrap();
+    let session = tls.session("localhost:1").unwrap();
     let client = Pipe::new(mio::net::TcpStream::from_std(socket)).with_tls(session);
     let mut pipes = [client, listener.accept(Time(1)).remove(0).0];
     let (mut poll, mut events, text) = (Poll::new().unwrap(), Events::with_capacity(8), vec![7; 100_000]);

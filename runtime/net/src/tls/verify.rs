@@ -10,7 +10,8 @@ use super::{
     provider::provider,
 };
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError, SignatureScheme,
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
@@ -193,9 +194,27 @@ impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
     }
 }
 
-/// Why a client's session has failed, for the log.
-pub(super) fn explain(error: &Error) -> String {
+/// Which end of a connection a session is. The advice after a failure depends on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Side {
+    Client,
+    Server,
+}
+
+/// Why a session has failed.
+pub(super) fn explain(error: &Error, side: Side) -> String {
     match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Client => {
+            "it does not speak TLS".to_owned()
+        }
+        Error::AlertReceived(alert) if side == Side::Client => match alert {
+            AlertDescription::CertificateRequired => "it requires a certificate of the client".to_owned(),
+            AlertDescription::NoApplicationProtocol => "it is not a client port of Ios".to_owned(),
+            _ => format!("it refuses this client's certificate with the alert {alert:?}; its log says why"),
+        },
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) if side == Side::Client => {
+            "the issuer of its certificate is not in this client's CA file".to_owned()
+        }
         Error::NoCertificatesPresented => {
             "the client has sent no certificate. It needs one issued by an authority in etcd_client_ca".to_owned()
         }

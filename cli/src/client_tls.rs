@@ -1,0 +1,94 @@
+//! TLS for the connections that `ios` makes as a client: its options, and the certificates that they name.
+//!
+//! A process has one set of certificates, and uses it for every connection to a client address. So [`start`] stores
+//! it once, and no command can lose it on the way to another member.
+
+use crate::exit::{CommandError, Exit};
+use clap::Args;
+use iosdb_client::{
+    Tls,
+    driver::{TLS_FAILED, Target},
+};
+use iosdb_core::message::check_address;
+use iosdb_net::names::Address;
+use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
+
+const SCHEME: &str = "https://";
+
+/// What to do if a client and a member do not agree on TLS.
+pub const ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
+    --cert-key; for a member without TLS, leave them out. Their variables are IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
+
+static TLS: OnceLock<Tls> = OnceLock::new();
+
+#[derive(Args, Clone, Debug)]
+pub struct TlsOptions {
+    /// Connect to members with TLS, and trust the certificate authorities in this file
+    #[arg(long, global = true, value_name = "FILE", env = "IOS_CACERT")]
+    pub cacert: Option<PathBuf>,
+    /// Present this client certificate to the members
+    #[arg(long, global = true, value_name = "FILE", env = "IOS_CERT")]
+    pub cert: Option<PathBuf>,
+    /// The private key of --cert
+    #[arg(long, global = true, value_name = "FILE", env = "IOS_CERT_KEY")]
+    pub cert_key: Option<PathBuf>,
+}
+
+impl TlsOptions {
+    /// The environment variables that stand for these options. That of a missing option is empty.
+    pub fn variables(&self) -> [(&'static str, OsString); 3] {
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        [("IOS_CACERT", &self.cacert), ("IOS_CERT", &self.cert), ("IOS_CERT_KEY", &self.cert_key)]
+            .map(|(name, path)| (name, path.as_ref().map(absolute).unwrap_or_default().into()))
+    }
+
+    /// Removes `https://` from `endpoints`. Fails if one has it, and there is no CA to verify the member with.
+    pub fn strip_schemes<'e>(&self, endpoints: impl Iterator<Item = &'e mut String>) -> Result<(), CommandError> {
+        for endpoint in endpoints.filter(|endpoint| endpoint.starts_with(SCHEME)) {
+            if self.cacert.is_none() {
+                let why = format!("{endpoint} needs --cacert FILE, with the CA that issued the member's certificate");
+                return Err(CommandError::new(Exit::Usage, why));
+            }
+            endpoint.drain(..SCHEME.len());
+        }
+        Ok(())
+    }
+}
+
+/// Parses a member's client address: `host:port` or `https://host:port`.
+pub fn endpoint(text: &str) -> Result<String, String> {
+    let address = text.strip_prefix(SCHEME).filter(|rest| !rest.contains('/')).unwrap_or(text);
+    check_address(address).map(|()| text.to_owned())
+}
+
+/// Loads the certificates that `options` name, for all later connections of this process.
+pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
+    let refuse = |why: &str| Err(CommandError::new(Exit::Usage, why));
+    let tls = match (&options.cacert, &options.cert, &options.cert_key) {
+        (None, None, None) => return Ok(()),
+        (Some(ca), None, None) => Tls::new(ca),
+        (Some(ca), Some(certificate), Some(key)) => Tls::with_certificate(ca, certificate, key),
+        (None, ..) => return refuse("--cert and --cert-key need --cacert, with the CA of the members"),
+        (Some(_), ..) => return refuse("a client certificate needs both --cert and --cert-key"),
+    };
+    TLS.set(tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?).expect("it is started once");
+    Ok(())
+}
+
+/// The certificates of this process. `None` means no TLS.
+pub fn tls() -> Option<Tls> {
+    TLS.get().cloned()
+}
+
+/// The member at this client address, reached with the certificates of this process.
+pub fn at(address: impl Into<Address>) -> Target {
+    Target { address: address.into(), tls: tls() }
+}
+
+/// Appends [`ADVICE`] to the message of a command that has failed because of TLS.
+pub fn with_advice(mut error: CommandError) -> CommandError {
+    if error.message.contains(TLS_FAILED) {
+        error.message += &format!("\n{ADVICE}");
+    }
+    error
+}

@@ -1,0 +1,20 @@
+//! The addresses of members, as a program passes them to a client.
+
+/// Returns each address as `host:port`. With TLS, an address may begin with `https://`.
+pub(crate) fn parse_addresses(given: impl IntoIterator<Item: ToString>, has_tls: bool) -> Result<Vec<String>, String> {
+    let parse = |text: String| {
+        let address = text.strip_prefix("https://").unwrap_or(&text);
+        if !address.rsplit_once(':').is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok()) {
+            return Err(format!("the address \"{text}\" is not HOST:PORT, such as 10.0.0.1:7200"));
+        }
+        if !has_tls && address != text {
+            return Err(format!("the address \"{text}\" needs a `Tls`; create the client with `with_tls`"));
+        }
+        Ok(address.to_owned())
+    };
+    let addresses: Vec<String> = given.into_iter().map(|text| parse(text.to_string())).collect::<Result<_, _>>()?;
+    if addresses.is_empty() {
+        return Err("no address is given; give the HOST:PORT of a member".to_owned());
+    }
+    Ok(addresses)
+}

@@ -1,0 +1,114 @@
+//! The client's side of TLS: which servers it trusts, and its own certificate.
+
+use super::{
+    Session, TlsFileError, certificates, file_error, identity,
+    provider::provider,
+    read, roots,
+    verify::{Side, Verifier},
+};
+use crate::{NATIVE_ALPN, clock::Clock, names::host_of};
+use iosdb_core::{Span, Time};
+use rustls::{
+    ClientConfig, ClientConnection,
+    client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
+    pki_types::ServerName,
+};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// A new connection reads the files again, unless they were read within this time.
+const READ_INTERVAL: Span = Span::secs(1);
+
+/// The TLS files of a client of Ios, in PEM format. Clones are cheap.
+///
+/// New connections read the files again, so a renewed certificate or a new CA needs no restart. While the files cannot
+/// be used, for example in the middle of a renewal, the previous ones stay in use.
+#[derive(Clone)]
+pub struct ClientTls(Arc<ClientFiles>);
+
+struct ClientFiles {
+    ca: PathBuf,
+    certificate_and_key: Option<(PathBuf, PathBuf)>,
+    /// The configuration in use, and when the files were last read.
+    loaded: Mutex<(Arc<ClientConfig>, Time)>,
+}
+
+impl ClientTls {
+    /// A client without a certificate. It trusts a member whose certificate comes from an authority in the file `ca`,
+    /// and is valid for the host to which the client connects.
+    pub fn new(ca: impl AsRef<Path>) -> Result<Self, TlsFileError> {
+        Self::load(ca.as_ref(), None)
+    }
+
+    /// Like [`ClientTls::new`], for a client that presents `certificate`. `key` is its private key.
+    pub fn with_certificate(
+        ca: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, TlsFileError> {
+        Self::load(ca.as_ref(), Some((certificate.as_ref(), key.as_ref())))
+    }
+
+    fn load(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Self, TlsFileError> {
+        let loaded = Mutex::new((Arc::new(client_config(ca, own, NATIVE_ALPN)?), Clock::default().now()));
+        let certificate_and_key = own.map(|(certificate, key)| (certificate.to_owned(), key.to_owned()));
+        Ok(Self(Arc::new(ClientFiles { ca: ca.to_owned(), certificate_and_key, loaded })))
+    }
+
+    /// The client's side of a new connection to `address`, a `host:port`.
+    pub fn session(&self, address: &str) -> io::Result<Session> {
+        let ClientFiles { ca, certificate_and_key, loaded } = &*self.0;
+        let (config, read_at) = &mut *loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Clock::default().now();
+        if now.since(*read_at) >= READ_INTERVAL {
+            *read_at = now;
+            let own = certificate_and_key.as_ref().map(|(certificate, key)| (&**certificate, &**key));
+            match client_config(ca, own, NATIVE_ALPN) {
+                Ok(new) => *config = Arc::new(new),
+                Err(why) => tracing::warn!(%why, "the changed certificates cannot be used; the old ones stay in use"),
+            }
+        }
+        Ok(Session::new(connect(config.clone(), address)?.into(), Side::Client))
+    }
+}
+
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClientTls").field(&self.0.ca).field(&self.0.certificate_and_key).finish()
+    }
+}
+
+/// Begins a handshake with the server at `address`, a `host:port`.
+pub fn connect(config: Arc<ClientConfig>, address: &str) -> io::Result<ClientConnection> {
+    let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
+    ClientConnection::new(config, name).map_err(io::Error::other)
+}
+
+/// The configuration of a client that speaks the protocol `alpn`. It takes the same files as `etcdctl`: the
+/// trusted CA certificate, and the client's own certificate with its private key.
+pub fn client_config(
+    authority: &Path,
+    certificate_and_key: Option<(&Path, &Path)>,
+    alpn: &[u8],
+) -> Result<ClientConfig, TlsFileError> {
+    let config = ClientConfig::builder_with_provider(provider());
+    let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+    let trusted = certificates(authority, &read(authority)?)?;
+    let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
+    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| file_error(authority, error.to_string()))?;
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
+    let mut config = match certificate_and_key {
+        Some((certificate, key)) => {
+            let chain = certificates(certificate, &read(certificate)?)?;
+            config.with_client_cert_resolver(identity((certificate, &chain), (key, &read(key)?))?)
+        }
+        None => config.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![alpn.to_vec()];
+    // A resumed session would skip the check of the server's certificate.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
