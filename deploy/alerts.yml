@@ -215,7 +215,7 @@ groups:
         expr: ios_condition{name="certificate-expiring"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the certificate ends within 14 days and within a fifth of its lifetime"
+          summary: "{{ $labels.instance }}: the certificate ends within 30 days and within a fifth of its lifetime"
           runbook: docs/runbook.md#certificate-expiring
       - alert: IosCertificateRejected
         expr: ios_condition{name="certificate-rejected"} == 1

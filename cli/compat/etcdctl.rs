@@ -206,9 +206,10 @@ fn clients_with_a_certificate_use_tls() {
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name).display().to_string();
     let (ca, cert, key) = (path("ca"), path("cert"), path("key"));
-    let settings = format!("[node]\netcd_certificate = \"{cert}\"\netcd_key = \"{key}\"\netcd_client_ca = \"{ca}\"\n");
+    let settings = format!("[tls]\ncertificate = \"{cert}\"\nkey = \"{key}\"\nclient_ca = \"{ca}\"\n");
     let mut cluster = Cluster::prepare(3, &settings);
     write_certificates(root.path(), cluster.addresses.iter().map(ToString::to_string).collect());
+    cluster.use_tls([&ca, &cert, &key]);
     (0..3).for_each(|id| cluster.start_member(id));
     cluster.leader();
 
@@ -232,7 +233,6 @@ fn clients_with_a_certificate_use_tls() {
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
     assert_eq!(ask(&client_cert, "get a --print-value-only"), "1\n");
-    // The `ios` commands use another port, so they need no certificate.
     cluster.ios(&["health"]);
 }
 

@@ -63,8 +63,8 @@ impl Member {
         ));
         let root = self.0.root.path().display().to_string();
         let settings = format!(
-            "export IOS_NODE_ETCD_CERTIFICATE={root}/own.crt IOS_NODE_ETCD_KEY={root}/own.key \
-             IOS_NODE_ETCD_CLIENT_CA={root}/trusted.crt"
+            "export IOS_TLS_CERTIFICATE={root}/own.crt IOS_TLS_KEY={root}/own.key \
+             IOS_TLS_CLIENT_CA={root}/trusted.crt IOS_TLS_CLIENTS=prefer"
         );
         self.0.start_member_with_setup(0, &settings);
         self.0.leader();
@@ -168,16 +168,4 @@ fn an_expired_certificate_does_not_replace_a_good_one() {
     member.run("cp renewed.crt own.crt; cp renewed.key own.key");
     eventually("the renewed certificate is used", || days_left() == 60.0);
     assert_eq!(member.accepts_client("good"), [true; 2]);
-}
-
-#[test]
-fn a_member_with_tls_warns_that_its_other_ports_are_open() {
-    let mut member = Member::prepare();
-    member.start("good", "ca.crt");
-    member.wait_for_log("TLS protects only the `etcd` address");
-    assert!(member.0.log(0).contains(&format!("{},", member.0.client_address(0))));
-    let mut check = member.0.command(&["config", "check"]);
-    let output = check.envs([("IOS_NODE_ETCD_CERTIFICATE", "a"), ("IOS_NODE_ETCD_KEY", "b")]).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(text.contains("TLS protects only the `etcd` address"), "{text}");
 }

@@ -124,7 +124,7 @@ pub struct Serve {
     /// Also serve all clients on this address, as on the client address
     #[arg(long, visible_alias = "listen-http", value_name = "HOST:PORT", env = "IOS_HTTP", value_parser = address)]
     pub http: Option<String>,
-    /// Also serve all clients on this address, with TLS if it is configured
+    /// Also serve all clients on this address, which etcd clients learn
     #[arg(long, visible_alias = "listen-etcd", value_name = "HOST:PORT", env = "IOS_ETCD", value_parser = address)]
     pub etcd: Option<String>,
     /// Serve only health checks and metrics on this address

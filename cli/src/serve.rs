@@ -221,7 +221,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         http: member.http_listen_address().cloned(),
         etcd: member.etcd_listen_address().cloned(),
         metrics: member.metrics_listen_address().cloned(),
-        tls: file.tls.clone(),
+        tls: file.tls.for_clients(id),
         aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
     };
     ServerConfig {

@@ -1,6 +1,7 @@
 //! A server: one node on a thread of this process, started from a configuration and a data directory.
 
 use crate::{
+    certificates::PortCertificates,
     clients::{ClientLimits, ClientMetrics, Clients, Workers},
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
@@ -27,7 +28,7 @@ use iosdb_net::{
     BoundSocket, ListenError, Listener, Timer,
     clock::{Clock, unix_ns},
     random,
-    tls::{Certificates, TlsFileError, TlsFiles},
+    tls::{Certificates, TlsFileError, TlsMode, TlsSettings},
 };
 use mio::{Poll, Waker};
 use std::{
@@ -41,9 +42,6 @@ use std::{
     },
     thread::JoinHandle,
 };
-
-/// The warning for an address without TLS, if other machines can reach it.
-const UNENCRYPTED_WARNING: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
 
 /// The settings of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,13 +76,12 @@ pub struct ClientPorts {
     pub client: String,
     /// Serves the same protocols as `client`.
     pub http: Option<String>,
-    /// Serves the same protocols as `client`, over TLS if `tls` is set. It accepts connections only once the node is
-    /// open.
+    /// Serves the same protocols as `client`. It accepts connections only once the node is open.
     pub etcd: Option<String>,
-    /// Serves only health checks and metrics.
+    /// Serves only health checks and metrics, without TLS.
     pub metrics: Option<String>,
-    /// If these files are given, the `etcd` address accepts only TLS.
-    pub tls: Option<TlsFiles>,
+    /// TLS at `client`, `http` and `etcd`.
+    pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
 }
@@ -116,7 +113,7 @@ impl fmt::Display for ServerError {
             Self::Directory(error) => error.fmt(f),
             Self::Open { data, error } => write!(f, "data directory {}: {error}", data.display()),
             Self::Listen(error) => error.fmt(f),
-            Self::Tls(bad) => write!(f, "the `etcd` address cannot serve TLS: {bad}"),
+            Self::Tls(bad) => write!(f, "cannot serve TLS: {bad}"),
             Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
             Self::System { operation, error } => write!(f, "cannot {operation}: {error}"),
         }
@@ -219,6 +216,7 @@ fn open<S: Service + Send>(
     host_info::declare_process_metrics(&metrics);
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
     let mut clients = new_clients(0);
+    clients.certificates = certificates.clone();
     let is_unpersisted = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
@@ -230,7 +228,7 @@ fn open<S: Service + Send>(
         loopback_address: Arc::default(),
     };
     let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
-        listen_while_opening(&config.clients, opening)?;
+        listen_while_opening(config, &certificates, opening)?;
         let sockets = bind_peer_and_etcd(config)?;
         Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
     });
@@ -241,14 +239,12 @@ fn open<S: Service + Send>(
     if is_unpersisted {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = peer_socket.listen(UNENCRYPTED_WARNING)?;
+    let listener = listen(peer_socket, None)?;
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = etcd {
-        let listener =
-            etcd.listen(certificates.as_ref().map_or(UNENCRYPTED_WARNING, Certificates::security_warning))?;
-        let registered = clients.listen(listener.with_tls(certificates), Scope::Full, poll.registry());
+        let registered = clients.listen(listen(etcd, certificates.clients.as_ref())?, Scope::Full, poll.registry());
         registered.map_err(system_error("poll a listening socket"))?;
     }
     clients.open();
@@ -288,7 +284,7 @@ fn client_side_builder(
         let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
         let announced = config.options.addresses.values().flat_map(Addresses::iter);
         let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
-        let scheme = if tls.is_some() { "https" } else { "http" };
+        let scheme = if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" };
         let limits = if thread == 0 { limits } else { limits.of_worker() };
         let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
         let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
@@ -300,14 +296,19 @@ fn client_side_builder(
 
 /// Starts the listeners that must answer health checks while the node opens. `client` is bound last, because binding
 /// may have to wait until its host name resolves.
-fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<(), ListenError> {
+fn listen_while_opening(
+    config: &ServerConfig,
+    certificates: &PortCertificates,
+    opening: &Opening<'_>,
+) -> Result<(), ServerError> {
+    let (ports, certificates) = (&config.clients, certificates.clients.as_ref());
     if let Some(address) = &ports.metrics {
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
     }
     if let Some(address) = &ports.http {
-        opening.serve(Listener::bind(address, "HTTP")?.listen(UNENCRYPTED_WARNING)?, Scope::Full);
+        opening.serve(listen(Listener::bind(address, "HTTP")?, certificates)?, Scope::Full);
     }
-    opening.serve(Listener::bind(&ports.client, "clients")?.listen(UNENCRYPTED_WARNING)?, Scope::Full);
+    opening.serve(listen(Listener::bind(&ports.client, "clients")?, certificates)?, Scope::Full);
     Ok(())
 }
 
@@ -324,20 +325,24 @@ fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<Boun
     Ok((peers, etcd))
 }
 
-/// If the `etcd` address speaks TLS, returns its certificates and warns that the other addresses are unprotected.
-fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, ServerError> {
-    let ClientPorts { client, http, etcd: Some(_), tls: Some(files), .. } = &config.clients else { return Ok(None) };
-    let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
-    let certificates = Certificates::watch(files.clone(), address).map_err(ServerError::Tls)?;
-    let peer_address = config.listen_peers.as_ref().or(config.peers.get(&config.node));
-    let unprotected: Vec<&str> =
-        [Some(client), peer_address, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
-    tracing::warn!(
-        open = %unprotected.join(","),
-        "TLS protects only the `etcd` address: anyone who reaches one of these other addresses can read and write all \
-         data without a certificate. Close them to other hosts with a firewall"
-    );
-    Ok(Some(certificates))
+/// Listens at a port that gives access to the data. Warns if other machines can use it without a certificate.
+fn listen(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
+    let warning = match certificates.filter(|certificates| !certificates.accepts_plaintext()) {
+        None => Some("without requiring TLS: anyone who reaches it may use it"),
+        Some(certificates) if certificates.needs_certificates() => None,
+        Some(_) => Some("with TLS, but without client_ca: a client needs no certificate"),
+    };
+    Ok(socket.listen(warning)?.with_tls(certificates.cloned()))
+}
+
+/// Loads the certificates, and starts to reload them.
+fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerError> {
+    let own = config.options.addresses.get(&config.node).cloned().unwrap_or_default();
+    let watch = |settings: &Option<TlsSettings>, address: Option<String>| {
+        let watched = settings.clone().map(|settings| Certificates::watch(settings, address.as_deref()));
+        watched.transpose().map_err(ServerError::Tls)
+    };
+    Ok(PortCertificates { clients: watch(&config.clients.tls, own.etcd.or(own.client))? })
 }
 
 /// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive
@@ -346,9 +351,9 @@ pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() 
     let (mut poll, waker) = new_poll()?;
     let mut clients =
         client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(0);
-    let work = |opening: &Opening<'_>| listen_while_opening(&config.clients, opening).map(|()| work());
-    Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work)
-        .map_err(system_error("serve health checks"))??)
+    let certificates = watch_certificates(config)?;
+    let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
+    opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?
 }
 
 /// Opens the node with the state in the data directory.

@@ -96,8 +96,9 @@ fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::prepare(2, "");
     write_certificates(cluster.root.path(), cluster.addresses.iter().map(ToString::to_string).collect());
     let [ca, cert, key] = ["ca", "cert", "key"].map(|name| cluster.root.path().join(name).display().to_string());
-    let client_ca = if has_client_ca { format!("etcd_client_ca = '{ca}'\n") } else { String::new() };
-    cluster.edit_config(|text| format!("[node]\netcd_certificate = '{cert}'\netcd_key = '{key}'\n{client_ca}{text}"));
+    let client_ca = if has_client_ca { format!("client_ca = '{ca}'\n") } else { String::new() };
+    let table = format!("[tls]\nclients = 'prefer'\ncertificate = '{cert}'\nkey = '{key}'\n{client_ca}");
+    cluster.edit_config(|text| table + &text);
     (0..2).for_each(|id| cluster.start_member(id));
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);

@@ -5,6 +5,7 @@ use crate::{
     error::LaunchError,
     member::MemberProcess,
 };
+use iosdb_client::Tls;
 use iosdb_core::{Span, message::Role};
 use iosdb_net::clock::Clock;
 use std::{
@@ -46,6 +47,11 @@ impl LocalCluster {
         let id = self.ids().end;
         self.members.push(MemberProcess::new(&self.program, &self.root, id, client));
         self.get_mut(id)
+    }
+
+    /// Sets the certificates with which all members are asked for their status.
+    pub fn set_tls(&mut self, tls: Option<&Tls>) {
+        self.members.iter_mut().for_each(|member| member.tls = tls.cloned());
     }
 
     /// Starts all members, without waiting for them.

@@ -1,7 +1,10 @@
 //! One member: its files and its process.
 
 use crate::error::LaunchError;
-use iosdb_client::driver::ask_status;
+use iosdb_client::{
+    Tls,
+    driver::{Target, ask_status},
+};
 use iosdb_core::{Span, message::Status};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -26,6 +29,8 @@ const TLS_VARIABLES: [&str; 3] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"];
 pub struct MemberProcess {
     pub id: u8,
     pub client: SocketAddr,
+    /// The certificates with which [`MemberProcess::status`] connects.
+    pub tls: Option<Tls>,
     pub config: PathBuf,
     pub data: PathBuf,
     /// Every run of the member appends its log to this file.
@@ -40,7 +45,7 @@ impl MemberProcess {
     pub(crate) fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
         let [config, data, log_file] =
             ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
-        Self { id, client, config, data, log_file, program: program.to_owned(), child: None, log_offset: 0 }
+        Self { id, client, tls: None, config, data, log_file, program: program.to_owned(), child: None, log_offset: 0 }
     }
 
     fn command(&self, subcommand: &str) -> Command {
@@ -124,7 +129,7 @@ impl MemberProcess {
     /// The member's status, or `None` if it is not running or does not answer.
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
-        ask_status(self.client, STATUS_TIMEOUT).ok()
+        ask_status(Target { address: self.client.into(), tls: self.tls.clone() }, STATUS_TIMEOUT).ok()
     }
 
     /// The log since the last start.

@@ -7,7 +7,8 @@ use crate::{
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use iosdb_core::Thrifty;
+use iosdb_core::{NodeId, Thrifty};
+use iosdb_net::tls::TlsMode;
 use iosdb_server::Persistence;
 use serde_json::{Value, json};
 use std::{
@@ -203,16 +204,14 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
+    let requires_tls = file.tls.for_clients(NodeId(0)).is_some_and(|tls| tls.mode == TlsMode::Require);
     let unencrypted = file.members.iter().flat_map(|member| {
-        member.listen_addresses().filter(|address| file.tls.is_none() || member.etcd_listen_address() != Some(*address))
+        let for_clients = member.client_listen_addresses().filter(|_| !requires_tls);
+        [member.peer_listen_address()].into_iter().chain(for_clients)
     });
     let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
-        let addresses = exposed.join(", ");
-        warnings.push(format!("{addresses}: reachable from other machines, without TLS and without passwords"));
-    }
-    if file.tls.is_some() {
-        warnings.push("TLS protects only the `etcd` address: the other addresses expose all data to anyone".to_owned());
+        warnings.push(format!("{}: reachable from other machines, without TLS", exposed.join(", ")));
     }
     warnings
 }

@@ -5,6 +5,7 @@
 use super::{
     members::check_member,
     settings::{Draft, SETTINGS, Setting, in_section, sections},
+    tls::new_name,
 };
 use iosdb_core::closest_name;
 use std::fmt;
@@ -148,9 +149,10 @@ impl<'t> Document<'t> {
         let Some((key, _)) = table.iter().find(|(key, _)| !known.contains(&key.get_ref().as_ref())) else {
             return Ok(());
         };
-        let hint = match closest_name(key.get_ref(), known.iter().copied()) {
-            Some(near) => format!("did you mean \"{near}\"?"),
-            None => format!("known here: {}", known.join(", ")),
+        let hint = match (new_name(key.get_ref()), closest_name(key.get_ref(), known.iter().copied())) {
+            (Some(name), _) => format!("it is now {name} in [tls], and covers all addresses for clients"),
+            (None, Some(near)) => format!("did you mean \"{near}\"?"),
+            (None, None) => format!("known here: {}", known.join(", ")),
         };
         Err(self.error_at(Some(self.line_of(key.span().start)), format!("{}; {hint}", message_for(key.get_ref()))))
     }
@@ -196,13 +198,17 @@ impl<'t> Document<'t> {
 /// with an unknown key, or a known key with a missing or misspelled section, such as `IOS_MAX_BATCH`.
 fn variable_hint(name: &str) -> Option<String> {
     let settings = SETTINGS.iter().filter(|setting| setting.section != "member");
-    if settings.clone().any(|setting| setting.variable() == name) {
+    // `ios watch --exec` passes `IOS_KEY` to its command, which may run `ios` again.
+    if name == "IOS_KEY" || settings.clone().any(|setting| setting.variable() == name) {
         return None;
     }
     let name = name.strip_prefix("IOS_")?.to_lowercase();
     let suggest = |setting: &Setting| format!("did you mean {}?", setting.variable());
     match name.split_once('_') {
         Some(("member", _)) => None,
+        Some(("node", key)) if new_name(key).is_some() => {
+            in_section("tls").find(|it| Some(it.key) == new_name(key)).map(suggest)
+        }
         Some((section, key)) if sections().contains(&section) => {
             let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
             let near =

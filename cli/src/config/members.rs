@@ -62,15 +62,20 @@ impl MemberConfig {
         self.listen.metrics.as_ref().or(self.metrics.as_ref())
     }
 
+    /// The listen address for other members.
+    pub fn peer_listen_address(&self) -> &String {
+        self.listen.peer.as_ref().unwrap_or(&self.peer)
+    }
+
+    /// The listen addresses that serve all requests of clients.
+    pub fn client_listen_addresses(&self) -> impl Iterator<Item = &String> {
+        [self.client_listen_address()].into_iter().chain(self.http_listen_address()).chain(self.etcd_listen_address())
+    }
+
     /// All listen addresses of the member.
     pub fn listen_addresses(&self) -> impl Iterator<Item = &String> {
-        let peer = self.listen.peer.as_ref().unwrap_or(&self.peer);
-        let others = self
-            .http_listen_address()
-            .into_iter()
-            .chain(self.etcd_listen_address())
-            .chain(self.metrics_listen_address());
-        [peer, self.client_listen_address()].into_iter().chain(others)
+        let for_clients = self.client_listen_addresses().chain(self.metrics_listen_address());
+        [self.peer_listen_address()].into_iter().chain(for_clients)
     }
 }
 

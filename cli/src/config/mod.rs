@@ -15,18 +15,19 @@ pub mod prototype;
 #[cfg(test)]
 mod reference;
 mod settings;
+mod tls;
 mod values;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{Listen, MemberConfig};
 pub use settings::{changeable_keys, cluster_values, parse_change};
+pub use tls::TlsTable;
 pub use values::to_json;
 
 use document::Document;
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Roster, Span};
 use iosdb_gateway::Version;
-use iosdb_net::tls::TlsFiles;
 use iosdb_server::{ClientLimits, Persistence};
 use members::{addresses, check_listen};
 use settings::Draft;
@@ -53,8 +54,7 @@ pub struct ClusterFile {
     pub history_time: Span,
     /// The storage quota in bytes. `None` means a share of the budget.
     pub max_state_bytes: Option<u64>,
-    /// The TLS files of the `etcd` address.
-    pub tls: Option<TlsFiles>,
+    pub tls: TlsTable,
     pub etcd_version: Version,
     pub replace: Replace,
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk takes its vote.
@@ -83,7 +83,7 @@ impl Default for ClusterFile {
             clients_memory: None,
             history_time: iosdb_server::Retention::default().time,
             max_state_bytes: None,
-            tls: None,
+            tls: TlsTable::default(),
             etcd_version: Version::default(),
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.
@@ -109,7 +109,9 @@ impl ClusterFile {
 
     /// Like [`Self::load`]; also returns every setting with its value and origin.
     pub fn load_with_origins(path: &Path) -> Result<(Self, Vec<ResolvedSetting>), ConfigError> {
-        Self::parse_with(&path.display().to_string(), &read_file(path)?, &variables())
+        let (mut file, settings) = Self::parse_with(&path.display().to_string(), &read_file(path)?, &variables())?;
+        file.tls.directory = path.parent().unwrap_or(path).to_owned();
+        Ok((file, settings))
     }
 
     /// A cluster of one member on this machine with default ports; environment variables apply.
@@ -123,12 +125,14 @@ impl ClusterFile {
     }
 
     /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. `replace` is
-    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`.
+    /// removed too: the text is for a new cluster, and a member with `replace = "auto"` refuses `--init`. So is
+    /// `[tls]`, whose certificates are for other hosts.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
         let mut tables: toml::Table = text.parse().expect("it was read just now");
         tables.remove("member");
+        tables.remove("tls");
         if let Some(toml::Value::Table(node)) = tables.get_mut("node") {
             node.remove("replace");
         }
@@ -156,21 +160,14 @@ impl ClusterFile {
 
     /// Checks the rules that involve several settings, and the bounds that the core sets.
     fn validate(draft: Draft, document: &Document<'_>) -> Result<Self, ConfigError> {
-        let Draft { mut file, mut cluster, certificate, key, client_ca, .. } = draft;
+        let Draft { mut file, mut cluster, .. } = draft;
         if file.members.is_empty() {
             let example = "[[member]] with id, peer = \"host:port\" and client = \"host:port\"";
             return Err(document.error_about(&[], format!("no members are listed; each needs a table {example}")));
         }
         file.members.sort_by_key(|member| member.id);
         file.options.addresses = addresses(&file.members);
-        file.tls = match (certificate, key, client_ca) {
-            (Some(certificate), Some(key), client_ca) => Some(TlsFiles { certificate, key, client_ca }),
-            (None, None, None) => None,
-            _ => {
-                let why = "TLS for clients of etcd needs both etcd_certificate and etcd_key";
-                return Err(document.error_about(&["etcd_certificate", "etcd_key", "etcd_client_ca"], why));
-            }
-        };
+        file.tls.check().map_err(|(key, why)| document.error_about(&[key], why))?;
         cluster.members = file.members.iter().map(|member| member.id).collect();
         file.configuration = Configuration::new(cluster).map_err(|error| {
             let key = match &error {

@@ -11,7 +11,6 @@ use super::{
 };
 use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
 use iosdb_server::{Persistence, THREADS_MAX};
-use std::path::PathBuf;
 use toml::de::DeValue;
 
 /// The parsed values of all settings, before they are validated together.
@@ -21,10 +20,6 @@ pub(super) struct Draft {
     pub cluster: ConfigurationDraft,
     /// The `[[member]]` that is being read.
     pub member: MemberConfig,
-    /// This and the next two fields are the TLS files of the `etcd` address.
-    pub certificate: Option<PathBuf>,
-    pub key: Option<PathBuf>,
-    pub client_ca: Option<PathBuf>,
 }
 
 /// A row of the table.
@@ -95,9 +90,9 @@ settings! {
     client: values::address() => member.client;
     /// An additional address with the same protocols as `client`.
     http: values::address().optional() => member.http;
-    /// An additional address with the same protocols as `client`. It is advertised to etcd clients, and can use TLS.
+    /// An additional address with the same protocols as `client`. It is advertised to etcd clients.
     etcd: values::address().optional() => member.etcd;
-    /// An address that serves only health checks and metrics.
+    /// An address that serves only health checks and metrics, without TLS.
     metrics: values::address().optional() => member.metrics;
     /// Where the member listens for other members, if not at `peer`.
     listen_peer: values::address().optional() => member.listen.peer;
@@ -151,13 +146,6 @@ settings! {
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add to
     /// them. Deletions, leases and reads go on. The default is almost half of `memory`.
     max_state_bytes: size().optional() => file.max_state_bytes;
-    /// The TLS certificate of this member for etcd clients, followed by those of intermediate authorities, as PEM.
-    /// With it, the `etcd` address speaks only TLS.
-    etcd_certificate: path().optional() => certificate;
-    /// The private key of `etcd_certificate`, as PEM.
-    etcd_key: path().optional() => key;
-    /// Certificate authorities for mutual TLS, as PEM. etcd clients then need a certificate from one of them.
-    etcd_client_ca: path().optional() => client_ca;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     explicit_commit: boolean() => file.options.explicit_commit;
     /// Whether a batch is sent only to a quorum, and to the other members if the quorum does not respond in time.
@@ -204,6 +192,21 @@ settings! {
     /// The highest cluster level (feature version) that this member supports. Below the default, the member behaves
     /// like an older version, so that a rolling upgrade can be rolled back.
     level: number() => file.options.level;
+
+    ["tls"]
+    /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by those of
+    /// intermediate authorities, as PEM. In all paths of this table, `{id}` stands for the member's id, and a relative
+    /// path begins in the directory of this file.
+    certificate: path().optional() => file.tls.certificate;
+    /// The private key of `certificate`, as PEM.
+    key: path().optional() => file.tls.key;
+    /// Certificate authorities, as PEM. A client that uses TLS then needs a certificate from one of them.
+    client_ca: path().optional() => file.tls.client_ca;
+    /// With "require", the default, clients must use TLS. The other two also serve any client without it. With
+    /// "accept", the list of members for etcd clients still has `http://`.
+    clients: values::tls_mode().optional() => file.tls.clients;
+    /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
+    revoked: path().optional() => file.tls.revoked;
 
     ["timing"]
     /// The interval between the heartbeats of a leader.

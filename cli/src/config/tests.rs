@@ -3,6 +3,7 @@
 use super::*;
 use expect_test::{Expect, expect};
 use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
+use iosdb_net::tls::TlsMode;
 
 const MEMBERS: &str = r#"
 [[member]]
@@ -92,12 +93,15 @@ reads_max = 15
 slow_request = "22ms"
 max_state_bytes = 20
 etcd_version = "3.6.5"
-etcd_certificate = "a.pem"
-etcd_key = "b.pem"
-etcd_client_ca = "c.pem"
 clients_max = 21
 clients_memory = 22_000_000
 clients_idle = "23s"
+[tls]
+certificate = "a{id}.pem"
+key = "b.pem"
+client_ca = "c.pem"
+clients = "prefer"
+revoked = "d.pem"
 [timing]
 heartbeat = "16ms"
 election_timeout = "170ms"
@@ -156,8 +160,6 @@ fn every_key_sets_its_option() {
     assert_eq!(*file.configuration.draft(), draft);
     assert_eq!(file.persistence, Persistence::Odsync);
     assert_eq!(file.max_state_bytes, Some(20));
-    let tls = TlsFiles { certificate: "a.pem".into(), key: "b.pem".into(), client_ca: Some("c.pem".into()) };
-    assert_eq!(file.tls, Some(tls));
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
     assert_eq!(
         (file.client_limits().connections, file.client_limits().memory, file.limits.idle),
@@ -445,4 +447,31 @@ fn cluster_set_accepts_the_same_values_as_the_file() {
     assert_eq!(parse_change("history_bytes=16MB"), parse_change("history_bytes = 16_000_000"));
     assert!(parse_change("heartbeat=1s").unwrap_err().contains("these can: quorum, window"));
     assert!(parse_change("session_ttl=60").unwrap_err().contains("must be a duration"));
+}
+
+#[test]
+fn tls_paths_are_those_of_the_member_and_begin_at_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    std::fs::write(path("ios.toml"), format!("{EVERY_KEY}{MEMBERS}")).unwrap();
+    let tls = ClusterFile::load(&path("ios.toml")).unwrap().tls;
+    let clients = tls.for_clients(NodeId(2)).unwrap();
+    assert_eq!((clients.mode, clients.certificate, clients.key), (TlsMode::Prefer, path("a2.pem"), path("b.pem")));
+    assert_eq!((clients.ca, clients.revoked), (Some(path("c.pem")), Some(path("d.pem"))));
+}
+
+#[test]
+fn tls_keys_without_effect_are_refused() {
+    for (text, expected) in [
+        ("[tls]\ncertificate = 'a'", "x:2: certificate in [tls] needs key too"),
+        ("[tls]\nclients = 'require'", "x:2: clients in [tls] needs certificate too"),
+        ("[tls]\ncertificate = 'a'\nkey = 'b'\nrevoked = 'c'", "x:4: revoked in [tls] needs client_ca"),
+        ("[node]\netcd_client_ca = 'a'", "it is now client_ca in [tls]"),
+    ] {
+        let error = ClusterFile::parse("x", &format!("{text}\n{MEMBERS}")).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let with_variable = |name: &str| ClusterFile::parse_with("x", MEMBERS, &[(name.to_owned(), "a".to_owned())]);
+    assert!(with_variable("IOS_NODE_ETCD_KEY").unwrap_err().message.contains("did you mean IOS_TLS_KEY?"));
+    assert!(["IOS_KEY", "IOS_CERT", "IOS_CERT_KEY", "IOS_CACERT"].into_iter().all(|name| with_variable(name).is_ok()));
 }

@@ -1,6 +1,7 @@
 //! The types of settings: which values each accepts, and how a value is written in TOML.
 
 use iosdb_core::{Lease, NodeId, Span, Thrifty, units};
+use iosdb_net::tls::TlsMode;
 use iosdb_server::Persistence;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
@@ -138,6 +139,10 @@ pub(super) fn choice<T: Copy + PartialEq + 'static>(choices: &[(&'static str, T)
 pub(super) fn path() -> ValueType<PathBuf> {
     let write = |path: &PathBuf| as_string(&path.display());
     ValueType::new("the path of a file in quotes", |value| string(value).map(PathBuf::from), write)
+}
+
+pub(super) fn tls_mode() -> ValueType<TlsMode> {
+    choice(&[("accept", TlsMode::Accept), ("prefer", TlsMode::Prefer), ("require", TlsMode::Require)])
 }
 
 pub(super) fn address() -> ValueType<String> {

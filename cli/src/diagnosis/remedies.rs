@@ -179,7 +179,7 @@ pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
-    let files = format!("the files set by `etcd_certificate` and `etcd_key` in {}", subject.config_file());
+    let files = format!("the files that [tls] names in {}", subject.config_file());
     format!("write a valid certificate and its key into {files}: the member reads them within seconds").into()
 }
 

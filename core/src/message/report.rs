@@ -232,7 +232,7 @@ pub struct Host {
     pub client_memory: Utilization,
     /// The refusals of the last minute.
     pub refusals: Refusals,
-    /// The certificate presented to etcd clients, if they use TLS.
+    /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
 }
 

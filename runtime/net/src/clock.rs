@@ -55,6 +55,11 @@ pub fn unix_ns() -> u64 {
     read_ns(ClockId::Realtime)
 }
 
+/// Wall-clock time in seconds since 1970, to compare with the dates of certificates.
+pub fn unix_seconds() -> u64 {
+    unix_ns() / 1_000_000_000
+}
+
 fn read_ns(clock: ClockId) -> u64 {
     let reading = clock_gettime(clock);
     reading.tv_sec as u64 * 1_000_000_000 + reading.tv_nsec as u64

@@ -130,7 +130,7 @@ impl Listener {
         }
     }
 
-    /// With certificates, all connections speak TLS and nothing else.
+    /// With certificates, connections speak TLS. Their mode says whether the others are served too.
     pub fn with_tls(self, certificates: Option<Certificates>) -> Self {
         Self { certificates, ..self }
     }
@@ -185,6 +185,7 @@ impl Listener {
         let pipe = Pipe::new(socket);
         pipe.set_nodelay()?;
         Ok(match &self.certificates {
+            Some(certificates) if certificates.accepts_plaintext() => pipe.with_optional_tls(certificates.session()?),
             Some(certificates) => pipe.with_tls(certificates.session()?),
             None => pipe,
         })

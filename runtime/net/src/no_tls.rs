@@ -4,6 +4,10 @@
 pub enum Certificates {}
 
 impl Certificates {
+    pub(crate) fn accepts_plaintext(&self) -> bool {
+        match *self {}
+    }
+
     pub fn session(&self) -> std::io::Result<Session> {
         match *self {}
     }

@@ -27,6 +27,8 @@ const COALESCE_MAX: usize = 1 << 10;
 const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
 const READ_PER_TURN_MAX: usize = 256 << 10;
+/// The first byte of a TLS handshake. No other protocol at these ports begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A connection. Its owner reads and writes plaintext, with or without TLS.
 #[derive(Debug)]
@@ -34,6 +36,8 @@ pub struct Pipe {
     socket: TcpStream,
     /// With TLS, the queues below hold encrypted bytes.
     tls: Option<Box<Session>>,
+    /// The first byte that arrives decides whether `tls` stays.
+    is_tls_undecided: bool,
     is_readable: bool,
     is_writable: bool,
     /// The peer has closed its sending direction. Earlier data may still be unread.
@@ -75,6 +79,7 @@ impl Pipe {
         Self {
             socket,
             tls: None,
+            is_tls_undecided: false,
             is_readable: false,
             is_writable: false,
             has_ended: false,
@@ -87,6 +92,12 @@ impl Pipe {
     /// Turns on TLS. Call it before anything is read or queued. The handshake needs a flush after each read.
     pub fn with_tls(self, session: Session) -> Self {
         Self { tls: Some(Box::new(session)), ..self }
+    }
+
+    /// Like [`Pipe::with_tls`], but only if the other side begins with a TLS handshake. Nothing may be queued before
+    /// the other side has sent something.
+    pub(crate) fn with_optional_tls(self, session: Session) -> Self {
+        Self { is_tls_undecided: true, ..self.with_tls(session) }
     }
 
     /// The TLS session, which knows the protocol and the identity of the other end.
@@ -227,6 +238,9 @@ impl Pipe {
         bytes: &[u8],
         consume: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        if mem::take(&mut self.is_tls_undecided) && bytes.first() != Some(&TLS_HANDSHAKE) {
+            self.tls = None;
+        }
         let Some(tls) = &mut self.tls else { return consume(bytes) };
         let mut result = Ok(());
         let decrypted = tls.receive(bytes, |plain| {

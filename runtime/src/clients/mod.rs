@@ -11,6 +11,7 @@
 //! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
 //! connections it accepts or closes, and how much it [reads](receive).
 
+mod certificate_checks;
 mod connection;
 mod deadlines;
 mod native;
@@ -27,22 +28,23 @@ pub use workers::THREADS_MAX;
 pub(crate) use workers::Workers;
 
 use crate::{
+    certificates::PortCertificates,
     http::Router,
     metrics::{Counter, Registry},
     seam::{ClientUsage, Detail, NodeStatus},
     source::Source,
 };
+use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Span, Time,
-    message::{Certificate, ClientResponse, Refusals},
+    message::{ClientResponse, Refusals},
     wire::Encoder,
 };
 use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{
     BATCH_MIN, IoBatch, Listener, LogLimiter, ReadBuffer,
     clock::{Clock, until},
-    tls::TlsStatus,
 };
 use mio::{Events, Poll, event::Event};
 use std::{collections::VecDeque, io, time::Duration};
@@ -61,14 +63,18 @@ pub(crate) const EVENTS_PER_POLL: usize = 1024;
 pub(crate) struct ClientMetrics {
     evictions: Counter,
     handshake_failures: Counter,
+    plaintext_connections: Counter,
 }
 
 impl ClientMetrics {
     pub(crate) fn new(metrics: &Registry) -> Self {
         let help = "Idle HTTP and gRPC connections, and silent ones, that were closed to admit new connections";
         let evictions = metrics.counter("ios_client_connections_evicted_total", help);
+        let help = "Connections of clients without TLS, apart from those at the `metrics` address";
+        let plaintext_connections = metrics.counter("ios_client_plaintext_connections_total", help);
         let help = "Failed TLS handshakes. The log has the client and the reason";
-        Self { evictions, handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help) }
+        let handshake_failures = metrics.counter("ios_tls_handshake_failures_total", help);
+        Self { evictions, handshake_failures, plaintext_connections }
     }
 }
 
@@ -88,6 +94,10 @@ pub(crate) struct Clients {
     io_batch: IoBatch,
     read_buffer: ReadBuffer,
     encoder: Encoder,
+    /// Only the client side of the node's thread has them, and reports their state.
+    pub(crate) certificates: PortCertificates,
+    certificate_checks: CertificateChecks,
+    plaintext_connections: Counter,
     handshake_failures: Counter,
     handshake_log: LogLimiter,
     unidentified_log: LogLimiter,
@@ -109,6 +119,9 @@ impl Clients {
             io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
+            certificates: PortCertificates::default(),
+            certificate_checks: CertificateChecks::default(),
+            plaintext_connections: metrics.plaintext_connections,
             handshake_failures: metrics.handshake_failures,
             handshake_log: LogLimiter::with_burst(HANDSHAKE_LOG_BURST),
             unidentified_log: LogLimiter::default(),
@@ -165,7 +178,8 @@ impl Clients {
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // The timers of the gateway run only in turns, which need the status of the node.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);
-        let others = [has_work.then_some(Time::ZERO), self.table.deadline(), gateway];
+        let others =
+            [has_work.then_some(Time::ZERO), self.table.deadline(), self.certificate_checks.deadline(), gateway];
         listeners.chain(others).flatten().min()
     }
 
@@ -187,7 +201,7 @@ impl Clients {
 
     /// Updates this client side's part of the metrics.
     fn publish_metrics(&self) {
-        self.router.publish(&self.gateway, self.tls_status().map_or(0, |tls| tls.reload_failures));
+        self.router.publish(&self.gateway, self.certificates.reload_failures());
     }
 
     /// Advances the HTTP and gRPC requests. Here and below, whatever the node must process is appended to `inputs`.
@@ -264,23 +278,12 @@ impl Clients {
     }
 
     pub(crate) fn usage(&self) -> ClientUsage {
-        let certificate = |TlsStatus { valid_from, expires, reload_error, is_for_servers, defect, .. }| Certificate {
-            not_before: valid_from,
-            not_after: expires,
-            reload_error,
-            is_for_servers,
-            defect,
-        };
         ClientUsage {
             connections: self.table.connections(),
             memory: self.table.memory(&self.gateway),
             refusals: Refusals { requests: self.gateway.refused_calls(), ..self.table.refusals() },
-            certificate: self.tls_status().map(certificate),
+            certificate: self.certificates.report(),
         }
-    }
-
-    fn tls_status(&self) -> Option<TlsStatus> {
-        self.listeners.iter().find_map(|(listener, _)| Some(listener.certificates()?.status()))
     }
 
     /// Closes a connection once its queued output is sent.

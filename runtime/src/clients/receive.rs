@@ -33,6 +33,7 @@ impl Clients {
                 None => self.table.schedule(id, &self.gateway),
             }
         }
+        self.check_certificates(now, inputs);
         self.read_round_robin(now, inputs);
     }
 
@@ -64,6 +65,9 @@ impl Clients {
             return;
         }
         tracing::debug!(connection = id.0, %address, "client connected");
+        if pipe.tls().is_some() {
+            self.certificate_checks.start(now);
+        }
         self.table.insert(now, Connection::new(pipe, address, scope, now));
     }
 
@@ -178,6 +182,9 @@ impl Clients {
             deliver(protocol, caller, gateway, bytes)
         });
         if let Some(first_bytes) = connection.detect_protocol()? {
+            if connection.pipe.tls().is_none() && connection.listener_scope != Scope::Monitoring {
+                self.plaintext_connections.inc();
+            }
             if let Protocol::Http { .. } = connection.protocol {
                 gateway.connect(id);
                 gateway.set_caller(id, connection.caller.clone());

@@ -194,6 +194,10 @@ impl Table {
         self.connections.iter().map(|(key, connection)| (ConnectionId(key), connection))
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ConnectionId, &mut Connection)> {
+        self.connections.iter_mut().map(|(key, connection)| (ConnectionId(key), connection))
+    }
+
     pub(super) fn connections(&self) -> Utilization {
         Utilization { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
     }

@@ -28,7 +28,7 @@ const MANY_ELECTIONS_MIN: u64 = 5;
 const DISK_FREE_MIN: u64 = 10 << 30;
 /// How many seconds before a certificate expires the warning begins. This period is capped at a fifth of the
 /// certificate's lifetime.
-const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
+const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 
 /// A state of one member that an operator has to know of.
 #[derive(Debug)]
@@ -328,14 +328,18 @@ fn certificate_invalid(report: &Report) -> Option<String> {
         (!is_for_servers, "lacks the extended key usage serverAuth"),
     ];
     let (_, fault) = faults.into_iter().find(|(holds, _)| *holds)?;
-    Some(format!("its TLS certificate {fault}, so clients of etcd reject it"))
+    Some(format!("its TLS certificate {fault}, so others reject it"))
 }
 
 fn certificate_expiring(report: &Report) -> Option<String> {
     let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
     let warning_period = EXPIRY_WARNING_SECONDS.min(not_after.saturating_sub(not_before) / 5);
     let seconds_left = not_after.checked_sub(now).filter(|left| *left < warning_period)?;
-    Some(format!("its TLS certificate expires within {} h", seconds_left.div_ceil(3600).max(1)))
+    let time_left = match seconds_left.div_ceil(3600).max(1) {
+        hours @ ..=48 => format!("{hours} h"),
+        hours => format!("{} days", hours.div_ceil(24)),
+    };
+    Some(format!("its TLS certificate expires within {time_left}"))
 }
 
 fn certificate_rejected(report: &Report) -> Option<String> {
@@ -345,5 +349,5 @@ fn certificate_rejected(report: &Report) -> Option<String> {
 
 fn certificate_unsuitable(report: &Report) -> Option<String> {
     let defect = report.host.certificate.as_ref()?.defect.as_ref()?;
-    Some(format!("clients of etcd may fail with its TLS files: {defect}"))
+    Some(format!("connections may fail with its TLS files: {defect}"))
 }

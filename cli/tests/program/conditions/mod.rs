@@ -359,8 +359,8 @@ fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster 
     let key = rcgen::KeyPair::generate().unwrap();
     fs::write(root.join("own.crt"), parameters.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(root.join("own.key"), key.serialize_pem()).unwrap();
-    let files = format!("IOS_NODE_ETCD_CERTIFICATE={0}/own.crt IOS_NODE_ETCD_KEY={0}/own.key", root.display());
-    cluster.start_member_with_setup(0, &format!("export {files}"));
+    let files = format!("IOS_TLS_CERTIFICATE={0}/own.crt IOS_TLS_KEY={0}/own.key", root.display());
+    cluster.start_member_with_setup(0, &format!("export {files} IOS_TLS_CLIENTS=accept"));
     cluster
 }
 

@@ -168,12 +168,10 @@ fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
     roster.voters.iter().chain(new_learners(roster)).map(to_message).collect()
 }
 
-/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address. A `client` address
-/// has no TLS, so a cluster with TLS never advertises one.
+/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address.
 fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
-    let scheme = call.scheme();
-    let address = addresses.etcd.as_ref().or(addresses.client.as_ref().filter(|_| scheme == "http"))?;
-    Some(format!("{scheme}://{address}"))
+    let address = addresses.etcd.as_ref().or(addresses.client.as_ref())?;
+    Some(format!("{}://{address}", call.scheme()))
 }
 
 /// Extracts `host:port` from `urls`. There must be exactly one URL, because a member has only one peer address.

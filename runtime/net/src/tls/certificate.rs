@@ -1,5 +1,5 @@
-//! Parses X.509 certificates (RFC 5280), because `rustls` does not expose some of their fields, and cannot read
-//! version 1 certificates at all.
+//! Parses X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their fields, and cannot
+//! read version 1 certificates at all.
 
 use der::{
     Decode, Reader, SliceReader,
@@ -8,6 +8,7 @@ use der::{
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 use std::time::Duration;
 
+const SEQUENCE: u8 = 0x30;
 /// The DER tags of the optional fields `version` and `extensions`.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
@@ -31,6 +32,7 @@ const TRUE: &[u8] = &[1, 1, 0xff];
 pub(super) struct Certificate {
     pub der: Vec<u8>,
     pub is_version_1: bool,
+    serial_number: Vec<u8>,
     pub issuer: Vec<u8>,
     pub subject: Vec<u8>,
     /// The first and the last second of the validity period, as Unix times.
@@ -50,6 +52,49 @@ pub(super) struct Certificate {
     pub has_name_constraints: bool,
     /// The extended key usages. `None` allows all usages.
     usages: Option<Vec<Vec<u8>>>,
+}
+
+/// Identifies a certificate in a revocation list.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Serial {
+    /// The serial number, big-endian.
+    pub number: Vec<u8>,
+    /// The encoded name of the issuer.
+    issuer: Vec<u8>,
+}
+
+impl Serial {
+    /// The common name of the authority that has issued the certificate.
+    pub fn issuer_name(&self) -> Option<String> {
+        common_name(&self.issuer)
+    }
+}
+
+/// The certificates in a revocation list; `None` if it is malformed. Its signature and dates are not checked: the
+/// operator's own file is trusted, and an outdated list is safer than none.
+pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
+    let [signed_part, _, _] = fields(list)?[..] else { return None };
+    let all = elements(signed_part.content)?;
+    let has_version = all.first()?.encoded[0] != SEQUENCE;
+    let [_algorithm, issuer, this_update, ref rest @ ..] = all[usize::from(has_version)..] else { return None };
+    unix_seconds(this_update)?;
+    let entries = rest.iter().find(|field| field.encoded[0] == SEQUENCE).map_or(&[][..], |field| field.content);
+    let serial = |entry: Element<'_>| {
+        Some(Serial { number: elements(entry.content)?.first()?.content.to_vec(), issuer: issuer.content.to_vec() })
+    };
+    elements(entries)?.into_iter().map(serial).collect()
+}
+
+/// The common name in an encoded subject or issuer. If there are several, the last one is used, as in etcd.
+fn common_name(encoded: &[u8]) -> Option<String> {
+    let mut name = None;
+    for set in elements(encoded)? {
+        for attribute in elements(set.content)? {
+            let [id, value] = elements(attribute.content)?[..] else { return None };
+            name = if id.content == COMMON_NAME { Some(value.content) } else { name };
+        }
+    }
+    String::from_utf8(name?.to_vec()).ok()
 }
 
 /// One DER-encoded value.
@@ -97,7 +142,7 @@ impl Certificate {
         let [signed_part, signature_algorithm, signature] = fields(der)?[..] else { return None };
         let signed_fields = elements(signed_part.content)?;
         let is_version_1 = signed_fields.first()?.encoded[0] != VERSION;
-        let [_serial, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
+        let [serial_number, algorithm, issuer, validity, subject, key_info, ref rest @ ..] =
             signed_fields[usize::from(!is_version_1)..]
         else {
             return None;
@@ -110,6 +155,7 @@ impl Certificate {
         let mut certificate = Self {
             der: der.to_vec(),
             is_version_1,
+            serial_number: serial_number.content.to_vec(),
             issuer: issuer.content.to_vec(),
             subject: subject.content.to_vec(),
             not_before: unix_seconds(not_before)?,
@@ -150,16 +196,13 @@ impl Certificate {
         self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
     }
 
-    /// The common name of the certificate's subject. If there are several, the last one is used, as in etcd.
+    /// The common name of the certificate's subject.
     pub fn common_name(&self) -> Option<String> {
-        let mut name = None;
-        for set in elements(&self.subject)? {
-            for attribute in elements(set.content)? {
-                let [id, value] = elements(attribute.content)?[..] else { return None };
-                name = if id.content == COMMON_NAME { Some(value.content) } else { name };
-            }
-        }
-        String::from_utf8(name?.to_vec()).ok()
+        common_name(&self.subject)
+    }
+
+    pub fn serial(&self) -> Serial {
+        Serial { number: self.serial_number.clone(), issuer: self.issuer.clone() }
     }
 
     pub fn is_self_issued(&self) -> bool {

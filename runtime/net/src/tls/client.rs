@@ -4,13 +4,13 @@ use super::{
     Session, TlsFileError, certificates, file_error, identity,
     provider::provider,
     read, roots,
-    verify::{Side, Verifier},
+    verify::{ServerVerifier, Side},
 };
 use crate::{NATIVE_ALPN, clock::Clock, names::host_of};
 use iosdb_core::{Span, Time};
 use rustls::{
     ClientConfig, ClientConnection,
-    client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
+    client::{Resumption, WebPkiServerVerifier},
     pki_types::ServerName,
 };
 use std::{
@@ -98,8 +98,8 @@ pub fn client_config(
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
     let trusted = certificates(authority, &read(authority)?)?;
     let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
-    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| file_error(authority, error.to_string()))?;
-    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
+    let standard = standard.map_err(|error| file_error(authority, error.to_string()))?;
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier { standard, trusted }));
     let mut config = match certificate_and_key {
         Some((certificate, key)) => {
             let chain = certificates(certificate, &read(certificate)?)?;

@@ -12,27 +12,29 @@ mod session;
 mod tests;
 mod verify;
 
+pub use certificate::Serial;
 pub use client::{ClientTls, client_config, connect};
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
 
 use crate::NATIVE_ALPN;
-use certificate::Certificate;
+use certificate::{Certificate, revoked_serials};
 use provider::{provider, signing_key};
 use rustls::{
     RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
+    pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
+    server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fmt,
     fs::File,
     io::Read,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use verify::Verifier;
+use verify::ClientVerifier;
 
 /// Maximum size of a file in bytes: about twenty times a bundle of all public CA certificates.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -43,16 +45,30 @@ const HOW_TO_ISSUE: &str = "To issue a valid one: openssl req -x509 -CA ca.crt -
 /// The option to append to [`HOW_TO_ISSUE`] for a server certificate.
 const SERVER_NAME_OPTION: &str = " -addext subjectAltName=IP:ADDRESS";
 
-/// The TLS files of a member, all in PEM format.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TlsFiles {
-    /// The certificate that this member presents to clients of etcd, followed by the certificates of intermediate
-    /// authorities. With it, the port for these clients accepts only TLS.
+/// The steps by which a running cluster turns on TLS. Every member takes one step before any takes the next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum TlsMode {
+    /// The port serves connections with and without TLS.
+    Accept,
+    /// The port still serves both, but the member chooses TLS wherever it has the choice.
+    Prefer,
+    /// The port serves only TLS.
+    #[default]
+    Require,
+}
+
+/// The TLS settings of one kind of port. The files are in PEM format.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TlsSettings {
+    pub mode: TlsMode,
+    /// The certificate that this member presents, followed by the certificates of intermediate authorities.
     pub certificate: PathBuf,
     /// The private key of `certificate`.
     pub key: PathBuf,
-    /// Certificates of authorities. If this is set, clients of etcd need a certificate issued by one of them.
-    pub client_ca: Option<PathBuf>,
+    /// Certificates of authorities. If this is set, the other side needs a certificate issued by one of them.
+    pub ca: Option<PathBuf>,
+    /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
+    pub revoked: Option<PathBuf>,
 }
 
 /// A file that cannot be used.
@@ -70,48 +86,71 @@ impl fmt::Display for TlsFileError {
 
 impl std::error::Error for TlsFileError {}
 
-/// The contents of the files.
-#[derive(Clone, PartialEq, Eq)]
-struct Contents {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
-    client_ca: Option<Vec<u8>>,
-}
+/// The contents of the files, by path.
+type Contents = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The parsed and validated contents of the files.
+#[derive(Debug)]
 struct LoadedFiles {
     config: Arc<ServerConfig>,
+    /// Checks the certificate of the other side, if it needs one.
+    verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.
     chain: Vec<Certificate>,
-    /// The certificates in [`TlsFiles::client_ca`].
+    /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
 }
 
-impl TlsFiles {
+impl TlsSettings {
     fn read(&self) -> Result<Contents, TlsFileError> {
-        let client_ca = self.client_ca.as_deref().map(read).transpose()?;
-        Ok(Contents { certificate: read(&self.certificate)?, key: read(&self.key)?, client_ca })
+        let paths = [&self.certificate, &self.key].into_iter().chain(&self.ca).chain(&self.revoked);
+        paths.map(|path| Ok((path.clone(), read(path)?))).collect()
     }
 
     fn load(&self, contents: &Contents) -> Result<LoadedFiles, TlsFileError> {
-        let chain = certificates(&self.certificate, &contents.certificate)?;
-        let identity = identity((&self.certificate, &chain), (&self.key, &contents.key))?;
+        let chain = certificates(&self.certificate, &contents[&self.certificate])?;
+        let identity = identity((&self.certificate, &chain), (&self.key, &contents[&self.key]))?;
+        let verifier = self.ca.as_ref().map(|ca| self.verifier(ca, contents)).transpose()?;
         let config = ServerConfig::builder_with_provider(provider());
         let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
-        let mut authorities = Vec::new();
-        let config = match self.client_ca.as_ref().zip(contents.client_ca.as_ref()) {
-            Some((path, text)) => {
-                authorities = certificates(path, text)?;
-                let standard = WebPkiClientVerifier::builder_with_provider(roots(path, &authorities)?, provider());
-                let standard = standard.build().map_err(|error| file_error(path, error.to_string()))?;
-                config.with_client_cert_verifier(Arc::new(Verifier { standard, trusted: authorities.clone() }))
-            }
+        let config = match &verifier {
+            Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(identity);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()];
-        Ok(LoadedFiles { config: Arc::new(config), chain, authorities })
+        // A resumed session would skip the check of a certificate that has expired meanwhile.
+        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
+        Ok(LoadedFiles { config: Arc::new(config), verifier, chain, authorities })
     }
+
+    fn verifier(&self, ca: &Path, contents: &Contents) -> Result<Arc<ClientVerifier>, TlsFileError> {
+        let trusted = certificates(ca, &contents[ca])?;
+        let standard = WebPkiClientVerifier::builder_with_provider(roots(ca, &trusted)?, provider());
+        let standard = standard.build().map_err(|error| file_error(ca, error.to_string()))?;
+        let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
+        Ok(Arc::new(ClientVerifier { standard, trusted, revoked: revoked.unwrap_or_default() }))
+    }
+}
+
+/// The certificates that the revocation lists in a file name.
+pub fn revoked_in(path: &Path) -> Result<BTreeSet<Serial>, TlsFileError> {
+    parse_revoked(path, &read(path)?)
+}
+
+/// The first certificate in a file, as a revocation list would name it.
+pub fn serial_of(path: &Path) -> Result<Serial, TlsFileError> {
+    Ok(certificates(path, &read(path)?)?[0].serial())
+}
+
+fn parse_revoked(path: &Path, text: &[u8]) -> Result<BTreeSet<Serial>, TlsFileError> {
+    let damaged = || file_error(path, "is not a revocation list in PEM or DER format, or is damaged".to_owned());
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text).collect();
+    let lists = Some(lists.map_err(|_| damaged())?).filter(|lists| !lists.is_empty());
+    let lists = lists.unwrap_or_else(|| vec![text.into()]);
+    let serials: Option<Vec<Vec<Serial>>> = lists.iter().map(|list| revoked_serials(list)).collect();
+    Ok(serials.ok_or_else(damaged)?.into_iter().flatten().collect())
 }
 
 fn file_error(path: &Path, why: String) -> TlsFileError {

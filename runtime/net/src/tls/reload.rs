@@ -1,23 +1,24 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
-//! the event loop. New sessions use the new files, and existing sessions continue.
+//! the event loop. New sessions use the new files. Existing sessions continue, as long as the new files accept the
+//! certificate of the other side: see [`Session::check_again`].
 //!
 //! New files are used only if they introduce no new [defect](Defect). At startup a defect causes only a warning,
 //! because there are no older files to fall back on, and the member must run: it is needed for the quorum.
 
 use super::{
-    Contents, LoadedFiles, Session, TlsFileError, TlsFiles,
+    Contents, LoadedFiles, Session, TlsFileError, TlsMode, TlsSettings,
     certificate::{Certificate, SERVER_AUTH, date},
     file_error,
     verify::Side,
 };
 use crate::{
-    clock::{Clock, unix_ns},
+    clock::{Clock, unix_seconds},
     log_limiter::LogLimiter,
     names::host_of,
 };
 use iosdb_core::Time;
 use rustls::{
-    ServerConfig, ServerConnection,
+    ServerConnection,
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName},
     server::ParsedCertificate,
@@ -57,7 +58,7 @@ pub struct TlsStatus {
 /// State shared by the reload thread and the event loop.
 #[derive(Debug)]
 struct Shared {
-    config: Arc<ServerConfig>,
+    loaded: Arc<LoadedFiles>,
     status: TlsStatus,
 }
 
@@ -68,7 +69,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 /// The certificates of a server, which a thread reloads when their files change.
 #[derive(Clone, Debug)]
 pub struct Certificates {
-    needs_client_certificates: bool,
+    mode: TlsMode,
     shared: Arc<Mutex<Shared>>,
     /// Dropping the last clone ends the thread.
     _stop: Sender<()>,
@@ -77,26 +78,37 @@ pub struct Certificates {
 impl Certificates {
     /// Reads the files, and starts the thread that reads them again. `address` is the address at which clients reach
     /// this member.
-    pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, TlsFileError> {
-        let unix_now = || unix_ns() / 1_000_000_000;
-        let (needs_client_certificates, certificate) = (files.client_ca.is_some(), files.certificate.clone());
-        let mut reloader = Reloader::new(files, address, unix_now())?;
+    pub fn watch(files: TlsSettings, address: Option<&str>) -> Result<Self, TlsFileError> {
+        let (mode, certificate) = (files.mode, files.certificate.clone());
+        let mut reloader = Reloader::new(files, address, unix_seconds())?;
         let (shared, (_stop, stop_signal)) = (reloader.shared.clone(), channel());
         let watch = move || {
             let mut clock = Clock::default();
             while stop_signal.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                reloader.refresh(clock.now(), unix_now());
+                reloader.refresh(clock.now(), unix_seconds());
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
         started.map_err(|error| file_error(&certificate, format!("cannot start the reload thread: {error}")))?;
-        Ok(Self { needs_client_certificates, shared, _stop })
+        Ok(Self { mode, shared, _stop })
     }
 
-    /// The security warning for a port that does not require client certificates. `None` if it requires them.
-    pub fn security_warning(&self) -> Option<&'static str> {
-        let security_warning = "encrypted, but without etcd_client_ca: anyone who reaches it may use it";
-        Some(security_warning).filter(|_| !self.needs_client_certificates)
+    pub fn mode(&self) -> TlsMode {
+        self.mode
+    }
+
+    /// Whether the port also serves connections without TLS.
+    pub fn accepts_plaintext(&self) -> bool {
+        self.mode != TlsMode::Require
+    }
+
+    /// Whether the other side of a TLS connection needs a certificate.
+    pub fn needs_certificates(&self) -> bool {
+        self.loaded().verifier.is_some()
+    }
+
+    pub(super) fn loaded(&self) -> Arc<LoadedFiles> {
+        lock(&self.shared).loaded.clone()
     }
 
     pub fn status(&self) -> TlsStatus {
@@ -105,8 +117,9 @@ impl Certificates {
 
     /// The server's side of a new connection.
     pub fn session(&self) -> io::Result<Session> {
-        let config = lock(&self.shared).config.clone();
-        Ok(Session::new(ServerConnection::new(config).map_err(io::Error::other)?.into(), Side::Server))
+        let loaded = self.loaded();
+        let connection = ServerConnection::new(loaded.config.clone()).map_err(io::Error::other)?;
+        Ok(Session::new(connection.into(), Side::Server).checked_by(self, &loaded))
     }
 }
 
@@ -123,11 +136,11 @@ enum Defect {
 }
 
 pub(super) struct Reloader {
-    files: TlsFiles,
+    files: TlsSettings,
     /// The host name or IP address that clients use for this member.
     host: Option<ServerName<'static>>,
     contents_in_use: Contents,
-    loaded: LoadedFiles,
+    loaded: Arc<LoadedFiles>,
     last_read: Option<Result<Contents, TlsFileError>>,
     shared: Arc<Mutex<Shared>>,
     failure_log: LogLimiter,
@@ -135,11 +148,11 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// Loads the files. In this and the following methods, `unix_seconds` is the time in seconds since 1970.
-    pub fn new(files: TlsFiles, address: Option<&str>, unix_seconds: u64) -> Result<Self, TlsFileError> {
+    pub fn new(files: TlsSettings, address: Option<&str>, unix_seconds: u64) -> Result<Self, TlsFileError> {
         let contents_in_use = files.read()?;
-        let loaded = files.load(&contents_in_use)?;
+        let loaded = Arc::new(files.load(&contents_in_use)?);
         let host = address.and_then(|address| ServerName::try_from(host_of(address).to_owned()).ok());
-        let shared = Arc::new(Mutex::new(Shared { config: loaded.config.clone(), status: TlsStatus::default() }));
+        let shared = Arc::new(Mutex::new(Shared { loaded: loaded.clone(), status: TlsStatus::default() }));
         let failure_log = LogLimiter::default();
         let reloader = Self { files, host, contents_in_use, loaded, last_read: None, shared, failure_log };
         reloader.publish(unix_seconds);
@@ -189,11 +202,11 @@ impl Reloader {
         if self.loaded.trusts_own_issuer() && !new.trusts_own_issuer() {
             tracing::warn!(
                 %certificate,
-                "this member's certificate is no longer issued by an authority in etcd_client_ca; check that clients \
+                "this member's certificate is no longer issued by an authority in client_ca; check that clients \
                  trust its issuer, and that their own issuer is in that file"
             );
         }
-        (self.contents_in_use, self.loaded) = (contents, new);
+        (self.contents_in_use, self.loaded) = (contents, Arc::new(new));
         self.publish(unix_seconds);
         self.warn_of_defects(unix_seconds);
         Ok(())
@@ -203,8 +216,8 @@ impl Reloader {
     fn publish(&self, unix_seconds: u64) {
         let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
         let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
-        let Shared { config, status } = &mut *lock(&self.shared);
-        *config = self.loaded.config.clone();
+        let Shared { loaded, status } = &mut *lock(&self.shared);
+        *loaded = self.loaded.clone();
         (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);
         status.is_for_servers = !defects.contains_key(&Defect::Usage);
         status.defect = defect.map(TlsFileError::to_string);
@@ -253,7 +266,7 @@ impl Reloader {
         let mut defects: BTreeMap<_, _> = found.collect();
         let is_usable =
             |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.validity_error(unix_seconds).is_none();
-        if let Some(path) = self.files.client_ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
+        if let Some(path) = self.files.ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
             let why = "has no certificate of an authority that is valid now".to_owned();
             defects.insert(Defect::NoAuthority, file_error(path, why));
         }

@@ -1,11 +1,20 @@
 //! The TLS state of one connection, without any I/O.
 
 use super::{
+    Certificates, LoadedFiles,
     certificate::Certificate,
     verify::{self, Side},
 };
-use rustls::Connection;
-use std::io::{BufRead, Write};
+use rustls::{
+    Connection,
+    pki_types::{CertificateDer, UnixTime},
+    server::danger::ClientCertVerifier,
+};
+use std::{
+    io::{BufRead, Write},
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 /// One side of a TLS connection, for [`Pipe::with_tls`](crate::Pipe::with_tls).
 #[derive(Debug)]
@@ -20,6 +29,18 @@ pub struct Session {
     is_failure_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
+    /// Present if this is a member's session, and the other side needs a certificate.
+    last_check: Option<Check>,
+}
+
+/// The latest check of the other side's certificate.
+#[derive(Debug)]
+struct Check {
+    certificates: Certificates,
+    /// The files that were in use then.
+    files: Weak<LoadedFiles>,
+    /// The Unix time at which the next certificate in the chain expires. `None` until the handshake is complete.
+    expires: Option<u64>,
 }
 
 impl Session {
@@ -33,7 +54,36 @@ impl Session {
             has_received_data: false,
             is_failure_reported: false,
             failure: None,
+            last_check: None,
         }
+    }
+
+    /// Records that the handshake uses `files`, which are those of `certificates` at this moment.
+    pub(super) fn checked_by(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
+        let check = || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None };
+        Self { last_check: files.verifier.is_some().then(check), ..self }
+    }
+
+    /// Whether the other side's certificate has expired, or the files have changed, since it was last checked. This is
+    /// cheap, unlike the check.
+    pub fn needs_check(&self, unix_seconds: u64) -> bool {
+        let Some(Check { certificates, files, expires: Some(expires) }) = &self.last_check else { return false };
+        unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
+    }
+
+    /// Checks the other side's certificate with the files now in use. An error is the reason to end the connection.
+    pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
+        let (Some(check), Some(chain @ [leaf, intermediates @ ..])) =
+            (&mut self.last_check, self.connection.peer_certificates())
+        else {
+            return Ok(());
+        };
+        let files = check.certificates.loaded();
+        let verifier = files.verifier.as_ref().expect("a reload changes the contents of files, not the settings");
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
+        verifier.verify_client_cert(leaf, intermediates, now).map_err(|error| verify::explain(&error, self.side))?;
+        (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(chain, unix_seconds)));
+        Ok(())
     }
 
     /// The protocol that both sides have agreed on in the handshake.
@@ -67,6 +117,11 @@ impl Session {
             self.connection
                 .process_new_packets()
                 .map_err(|error| self.failure.insert(verify::explain(&error, self.side)).clone())?;
+            if let Some(Check { expires: expires @ None, .. }) = &mut self.last_check
+                && !self.connection.is_handshaking()
+            {
+                *expires = Some(next_expiry(self.connection.peer_certificates().unwrap_or_default(), 0));
+            }
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let length = plain.len();
@@ -111,6 +166,12 @@ impl Session {
             self.connection.writer().write_all(&plain).expect("the buffer of `rustls` has no limit");
         }
     }
+}
+
+/// The earliest end of a certificate in `chain` that is not before the Unix time `from`.
+fn next_expiry(chain: &[CertificateDer<'_>], from: u64) -> u64 {
+    let ends = chain.iter().filter_map(Certificate::parse).map(|certificate| certificate.not_after);
+    ends.filter(|end| *end >= from).min().unwrap_or(0)
 }
 
 #[cfg(test)]

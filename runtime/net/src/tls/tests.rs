@@ -5,7 +5,8 @@ use crate::{Listener, Pipe};
 use iosdb_core::{Time, wire::Encoded};
 use mio::{Events, Poll, Token};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use std::{fs, io::Write, time::Duration};
@@ -14,7 +15,7 @@ use std::{fs, io::Write, time::Duration};
 struct Fixture {
     authority: CertifiedIssuer<'static, KeyPair>,
     _root: tempfile::TempDir,
-    files: TlsFiles,
+    files: TlsSettings,
 }
 
 fn ca_params(name: &str) -> CertificateParams {
@@ -29,7 +30,8 @@ impl Fixture {
         let authority = CertifiedIssuer::self_signed(ca_params("authority"), KeyPair::generate().unwrap()).unwrap();
         let root = tempfile::tempdir().unwrap();
         let path = |name| root.path().join(name);
-        let files = TlsFiles { certificate: path("cert"), key: path("key"), client_ca: Some(path("ca")) };
+        let files =
+            TlsSettings { certificate: path("cert"), key: path("key"), ca: Some(path("ca")), ..Default::default() };
         fs::write(path("ca"), authority.pem()).unwrap();
         let fixture = Self { authority, _root: root, files };
         fixture.renew(|_| ());
@@ -85,8 +87,8 @@ fn pipes_speak_tls_as_client_and_as_server() {
     fixture.renew(|params| params.distinguished_name.push(DnType::CommonName, "billing"));
     let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
     let mut listener = listener.with_tls(Some(Certificates::watch(fixture.files.clone(), None).unwrap()));
-    let TlsFiles { certificate, key, client_ca } = &fixture.files;
-    let tls = ClientTls::with_certificate(client_ca.as_ref().unwrap(), certificate, key).unwrap();
+    let TlsSettings { certificate, key, ca, .. } = &fixture.files;
+    let tls = ClientTls::with_certificate(ca.as_ref().unwrap(), certificate, key).unwrap();
     let socket = std::net::TcpStream::connect(listener.address().unwrap()).unwrap();
     socket.set_nonblocking(true).unwrap();
     let session = tls.session("localhost:1").unwrap();
@@ -121,7 +123,7 @@ fn clients_need_a_certificate_only_if_client_ca_is_set() {
     assert_eq!((client.alpn_protocol(), &arrived[..]), (Some(&b"h2"[..]), &b"hello"[..]));
     let error = fixture.handshake(&certificates, false).unwrap_err();
     assert!(error.contains("certificate"), "{error}");
-    let files = TlsFiles { client_ca: None, ..fixture.files.clone() };
+    let files = TlsSettings { ca: None, ..fixture.files.clone() };
     let (_, arrived) = fixture.handshake(&Certificates::watch(files, None).unwrap(), false).unwrap();
     assert_eq!(arrived, b"hello");
 }
@@ -158,7 +160,7 @@ fn renewed_files_are_used_when_they_have_stopped_changing() {
 #[test]
 fn bad_files_do_not_replace_good_ones() {
     fn write_ca(fixture: &Fixture, text: impl AsRef<[u8]>) {
-        fs::write(fixture.files.client_ca.as_ref().unwrap(), text).unwrap();
+        fs::write(fixture.files.ca.as_ref().unwrap(), text).unwrap();
     }
     fn write_expired_ca(fixture: &Fixture) {
         let mut params = ca_params("old");
@@ -235,6 +237,44 @@ fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
 }
 
 #[test]
+fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_refused() {
+    let (fixture, day) = (Fixture::new(), date_time_ymd(2020, 1, 1));
+    fixture.renew(|params| params.serial_number = Some(0x8001.into()));
+    let list = |serials: &[u64]| {
+        let revoked = |serial: &u64| RevokedCertParams {
+            serial_number: (*serial).into(),
+            revocation_time: day,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = CertificateRevocationListParams {
+            this_update: day,
+            next_update: date_time_ymd(2020, 1, 2),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(revoked).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        params.signed_by(&fixture.authority).unwrap()
+    };
+    let path = fixture.files.key.with_file_name("revoked");
+    let handshake = |contents: &[u8]| {
+        fs::write(&path, contents).unwrap();
+        let certificates =
+            Certificates::watch(TlsSettings { revoked: Some(path.clone()), ..fixture.files.clone() }, None);
+        fixture.handshake(&certificates.map_err(|error| error.to_string())?, true).map(drop)
+    };
+    let (others, own) = (list(&[1, 0x80]), list(&[7, 0x8001]));
+    assert_eq!((handshake(list(&[]).der()), handshake(others.pem().unwrap().as_bytes())), (Ok(()), Ok(())));
+    assert!(handshake(own.der()).unwrap_err().contains("is revoked"));
+    assert!(handshake((others.pem().unwrap() + &own.pem().unwrap()).as_bytes()).unwrap_err().contains("is revoked"));
+    assert!(handshake(fixture.authority.der()).unwrap_err().contains("is not a revocation list"));
+    for length in 0..own.der().len() {
+        assert!(handshake(&own.der()[..length]).unwrap_err().contains("is not a revocation list"), "{length}");
+    }
+}
+
+#[test]
 fn the_parser_does_not_panic_on_damaged_certificates() {
     let der = Fixture::new().authority.der().to_vec();
     for at in 0..der.len() {
@@ -248,14 +288,14 @@ fn the_parser_does_not_panic_on_damaged_certificates() {
 #[test]
 fn errors_name_the_bad_file() {
     let (fixture, other) = (Fixture::new(), Fixture::new());
-    let error = |files: TlsFiles| Certificates::watch(files, None).err().unwrap().to_string();
+    let error = |files: TlsSettings| Certificates::watch(files, None).err().unwrap().to_string();
     let missing = PathBuf::from("/nowhere/key");
-    let files = TlsFiles { key: missing, ..fixture.files.clone() };
+    let files = TlsSettings { key: missing, ..fixture.files.clone() };
     assert!(error(files).starts_with("/nowhere/key: cannot be read: "));
-    let files = TlsFiles { certificate: fixture.files.key.clone(), ..fixture.files.clone() };
+    let files = TlsSettings { certificate: fixture.files.key.clone(), ..fixture.files.clone() };
     assert!(error(files).ends_with("key: has no certificate in PEM format"));
-    let files = TlsFiles { key: other.files.key.clone(), ..fixture.files.clone() };
+    let files = TlsSettings { key: other.files.key.clone(), ..fixture.files.clone() };
     assert!(error(files).contains("key: does not fit the certificate "));
-    let files = TlsFiles { key: fixture.files.certificate.clone(), ..fixture.files.clone() };
+    let files = TlsSettings { key: fixture.files.certificate.clone(), ..fixture.files.clone() };
     assert!(error(files).contains("cert: has no private key in PEM format"));
 }

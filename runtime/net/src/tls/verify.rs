@@ -6,7 +6,7 @@
 
 use super::{
     HOW_TO_ISSUE, SERVER_NAME_OPTION,
-    certificate::{CLIENT_AUTH, Certificate, SERVER_AUTH},
+    certificate::{CLIENT_AUTH, Certificate, SERVER_AUTH, Serial},
     provider::provider,
 };
 use rustls::{
@@ -23,12 +23,20 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
-/// A standard `rustls` verifier, with the certificates that it trusts.
+/// Verifies clients: the standard verifier of `rustls`, with the certificates that it trusts.
 #[derive(Debug)]
-pub(super) struct Verifier<V: ?Sized> {
-    pub standard: Arc<V>,
+pub(super) struct ClientVerifier {
+    pub standard: Arc<dyn ClientCertVerifier>,
+    pub trusted: Vec<Certificate>,
+    pub revoked: BTreeSet<Serial>,
+}
+
+/// Like [`ClientVerifier`], for servers.
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    pub standard: Arc<dyn ServerCertVerifier>,
     pub trusted: Vec<Certificate>,
 }
 
@@ -69,9 +77,19 @@ fn check_dates_and_usage(certificate: &Certificate, usage: &[u8], now: UnixTime)
     Ok(())
 }
 
-impl<V: ?Sized> Verifier<V> {
-    fn is_trusted(&self, certificate: &Certificate) -> bool {
-        self.trusted.iter().any(|trusted| trusted.der == certificate.der)
+fn is_among(trusted: &[Certificate], certificate: &Certificate) -> bool {
+    trusted.iter().any(|trusted| trusted.der == certificate.der)
+}
+
+impl ClientVerifier {
+    fn check_revocation(&self, chain: &[&CertificateDer<'_>]) -> Result<(), Error> {
+        // An intermediate certificate that cannot be parsed might be a revoked one, so it is refused too.
+        for der in chain.iter().filter(|_| !self.revoked.is_empty()) {
+            if self.revoked.contains(&parse(der)?.serial()) {
+                return refuse("or one of its issuers is revoked");
+            }
+        }
+        Ok(())
     }
 
     fn verify_version_1(&self, certificate: &Certificate) -> Result<(), Error> {
@@ -84,13 +102,13 @@ impl<V: ?Sized> Verifier<V> {
             return Ok(());
         }
         refuse(format_args!(
-            "has X.509 version 1, which needs a signature directly by an authority in etcd_client_ca that has no name \
+            "has X.509 version 1, which needs a signature directly by an authority in client_ca that has no name \
              constraints, and not with SHA-1. It has no such signature. {HOW_TO_ISSUE}"
         ))
     }
 }
 
-impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.standard.root_hint_subjects()
     }
@@ -103,14 +121,13 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
     ) -> Result<ClientCertVerified, Error> {
         let certificate = parse(der)?;
         check_dates_and_usage(&certificate, CLIENT_AUTH, now)?;
-        if self.is_trusted(&certificate) {
+        self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
+        if is_among(&self.trusted, &certificate) {
             Ok(ClientCertVerified::assertion())
         } else if certificate.is_version_1 {
             self.verify_version_1(&certificate).map(|()| ClientCertVerified::assertion())
         } else if certificate.is_ca {
-            refuse(format_args!(
-                "belongs to an authority (CA:true), and is not itself in etcd_client_ca. {HOW_TO_ISSUE}"
-            ))
+            refuse(format_args!("belongs to an authority (CA:true), and is not itself in client_ca. {HOW_TO_ISSUE}"))
         } else {
             self.standard.verify_client_cert(der, intermediates, now)
         }
@@ -149,7 +166,7 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
     }
 }
 
-impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         der: &CertificateDer<'_>,
@@ -162,7 +179,7 @@ impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
         check_dates_and_usage(&certificate, SERVER_AUTH, now)?;
         if certificate.is_version_1 {
             refuse(format_args!("has X.509 version 1, and so it has no host name. {HOW_TO_ISSUE}{SERVER_NAME_OPTION}"))
-        } else if self.is_trusted(&certificate) {
+        } else if is_among(&self.trusted, &certificate) {
             verify_server_name(&ParsedCertificate::try_from(der)?, name).map(|()| ServerCertVerified::assertion())
         } else if certificate.is_ca {
             refuse("belongs to an authority (CA:true). To trust it, pass its own file to --cacert")
@@ -216,7 +233,7 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             "the issuer of its certificate is not in this client's CA file".to_owned()
         }
         Error::NoCertificatesPresented => {
-            "the client has sent no certificate. It needs one issued by an authority in etcd_client_ca".to_owned()
+            "the client has sent no certificate. It needs one issued by an authority in client_ca".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the client does not speak TLS. Its address for this member has to begin with https://".to_owned()
@@ -225,7 +242,7 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
             format!("the client has sent the alert {alert:?}. Check that it trusts this member's certificate")
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "the issuer is not in etcd_client_ca, or an intermediate certificate is missing".to_owned()
+            "the issuer is not in client_ca, or an intermediate certificate is missing".to_owned()
         }
         Error::InvalidCertificate(CertificateError::Other(OtherError(why))) if why.is::<CertificateRefusal>() => {
             why.to_string()

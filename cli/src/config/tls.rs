@@ -1,0 +1,61 @@
+//! The table `[tls]`: the rules between its keys, and the paths of each member's files.
+
+use iosdb_core::NodeId;
+use iosdb_net::tls::{TlsMode, TlsSettings};
+use std::path::{Path, PathBuf};
+
+/// In a path, this stands for the id of the member, so that all members can have the same `ios.toml`.
+const ID_PLACEHOLDER: &str = "{id}";
+
+/// The keys of `[tls]`. The table of settings describes them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TlsTable {
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub client_ca: Option<PathBuf>,
+    pub clients: Option<TlsMode>,
+    pub revoked: Option<PathBuf>,
+    /// The directory of the configuration file, where relative paths begin.
+    pub directory: PathBuf,
+}
+
+impl TlsTable {
+    /// Refuses a key that has no effect without another. The error has that key, and a message.
+    pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
+        let certificate = ("certificate", self.certificate.is_some());
+        let key = ("key", self.key.is_some());
+        let client_ca = ("client_ca", self.client_ca.is_some());
+        let needs = [
+            (certificate, key),
+            (key, certificate),
+            (client_ca, certificate),
+            (("clients", self.clients.is_some()), certificate),
+            (("revoked", self.revoked.is_some()), client_ca),
+        ];
+        match needs.into_iter().find(|((_, is_set), (_, has_needed))| *is_set && !has_needed) {
+            Some(((key, _), (needed, _))) => Err((key, format!("{key} in [tls] needs {needed} too"))),
+            None => Ok(()),
+        }
+    }
+
+    fn path(&self, id: NodeId, setting: &Option<PathBuf>) -> Option<PathBuf> {
+        let text = setting.as_deref().map(Path::to_string_lossy)?;
+        Some(self.directory.join(text.replace(ID_PLACEHOLDER, &id.0.to_string())))
+    }
+
+    /// The settings of the addresses at which member `id` serves clients. `None` means no TLS.
+    pub fn for_clients(&self, id: NodeId) -> Option<TlsSettings> {
+        Some(TlsSettings {
+            mode: self.clients.unwrap_or_default(),
+            certificate: self.path(id, &self.certificate)?,
+            key: self.path(id, &self.key)?,
+            ca: self.path(id, &self.client_ca),
+            revoked: self.path(id, &self.revoked),
+        })
+    }
+}
+
+/// The name in `[tls]` of a key that earlier versions had in `[node]`.
+pub(super) fn new_name(key: &str) -> Option<&str> {
+    key.strip_prefix("etcd_").filter(|name| ["certificate", "key", "client_ca"].contains(name))
+}

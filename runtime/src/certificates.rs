@@ -1,0 +1,34 @@
+//! The certificates of a member's ports, and their state for reports and metrics.
+
+use iosdb_core::message::Certificate;
+use iosdb_net::tls::{Certificates, TlsStatus};
+
+/// The certificates of each kind of port. `None` means no TLS.
+#[derive(Clone, Default)]
+pub(crate) struct PortCertificates {
+    pub(crate) clients: Option<Certificates>,
+}
+
+impl PortCertificates {
+    fn statuses(&self) -> impl Iterator<Item = TlsStatus> {
+        self.clients.iter().map(Certificates::status)
+    }
+
+    /// How many times changed files were rejected.
+    pub(crate) fn reload_failures(&self) -> u64 {
+        self.statuses().map(|status| status.reload_failures).sum()
+    }
+
+    /// The dates of the certificate that expires first, and the problems of any.
+    pub(crate) fn report(&self) -> Option<Certificate> {
+        let all: Vec<TlsStatus> = self.statuses().collect();
+        let first_to_expire = all.iter().min_by_key(|status| status.expires)?;
+        Some(Certificate {
+            not_before: first_to_expire.valid_from,
+            not_after: first_to_expire.expires,
+            reload_error: all.iter().find_map(|status| status.reload_error.clone()),
+            is_for_servers: all.iter().all(|status| status.is_for_servers),
+            defect: all.iter().find_map(|status| status.defect.clone()),
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Ends the connections of clients whose certificate has expired, is revoked, or has lost its authority.
+
+use super::Clients;
+use iosdb_core::{ConnectionId, Input, Span, Time};
+use iosdb_net::clock::unix_seconds;
+use std::collections::VecDeque;
+
+/// Pause between two searches for certificates to check. A search visits the whole table.
+const SEARCH_INTERVAL: Span = Span::secs(1);
+/// Maximum number of checks in one loop iteration. A changed file concerns all connections, and each check verifies a
+/// signature.
+const CHECKS_PER_TURN: usize = 16;
+
+#[derive(Default)]
+pub(super) struct CertificateChecks {
+    /// `None` while there is no connection with TLS.
+    next_search: Option<Time>,
+    /// The connections that the last search has found. Some may be closed already.
+    due: Vec<ConnectionId>,
+}
+
+impl CertificateChecks {
+    /// Records that a connection with TLS has begun.
+    pub(super) fn start(&mut self, now: Time) {
+        self.next_search.get_or_insert(now + SEARCH_INTERVAL);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        if self.due.is_empty() { self.next_search } else { Some(Time::ZERO) }
+    }
+}
+
+impl Clients {
+    pub(super) fn check_certificates(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+        if self.certificate_checks.deadline().is_none_or(|at| at > now) {
+            return;
+        }
+        let (checks, unix_seconds) = (&mut self.certificate_checks, unix_seconds());
+        if checks.due.is_empty() {
+            checks.next_search = None;
+            for (id, connection) in self.table.iter_mut() {
+                let Some(tls) = connection.pipe.tls() else { continue };
+                checks.start(now);
+                checks.due.extend(tls.needs_check(unix_seconds).then_some(id));
+            }
+        }
+        for id in checks.due.split_off(checks.due.len().saturating_sub(CHECKS_PER_TURN)) {
+            let Some(connection) = self.table.get_mut(id) else { continue };
+            let Some(Err(why)) = connection.pipe.tls().map(|tls| tls.check_again(unix_seconds)) else { continue };
+            if let Some(suppressed) = self.handshake_log.record(now) {
+                tracing::warn!(client = %connection.caller, suppressed, why, "closed the connection of a client");
+            }
+            self.close(now, id, &why, inputs);
+        }
+    }
+}
