@@ -230,6 +230,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         options: file.node_options(),
         peers,
         listen_peers: member.listen.peer.clone(),
+        peer_tls: file.tls.for_peers(id),
         clients,
         limits: file.client_limits(),
         retention: file.retention(),

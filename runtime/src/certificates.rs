@@ -7,11 +7,12 @@ use iosdb_net::tls::{Certificates, TlsStatus};
 #[derive(Clone, Default)]
 pub(crate) struct PortCertificates {
     pub(crate) clients: Option<Certificates>,
+    pub(crate) peers: Option<Certificates>,
 }
 
 impl PortCertificates {
     fn statuses(&self) -> impl Iterator<Item = TlsStatus> {
-        self.clients.iter().map(Certificates::status)
+        self.clients.iter().chain(&self.peers).map(Certificates::status)
     }
 
     /// How many times changed files were rejected.

@@ -26,7 +26,7 @@ use crate::{
     source::{Source, poll},
 };
 use iosdb_core::{
-    DiskAction, Fault, Input, Node, Note, OpId, Output, Span, Time,
+    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
@@ -190,6 +190,14 @@ impl<S: Service> EventLoop<S> {
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
+    /// Closes the links to peers that may no longer have one. A change of members is complete once the first entry of
+    /// its epoch is committed.
+    fn check_links(&mut self, now: Time) {
+        let Roster { in_force, commit_index, .. } = self.node.roster();
+        let is_changing = in_force.epoch > Epoch::ZERO && commit_index < in_force.first;
+        self.peers.check_links(now, is_changing, &mut self.state.inputs);
+    }
+
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let has_pending_work =
             !self.state.inputs.is_empty() || self.peers.is_ready() || self.clients.needs_diagnostics();
@@ -322,6 +330,7 @@ impl<S: Service> EventLoop<S> {
         }
         if self.monitor.deadline() <= now {
             self.disk.expire_times(now);
+            self.check_links(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().refusals);
         }

@@ -57,6 +57,8 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
+    /// TLS between members. It must have [`TlsSettings::peers`].
+    pub peer_tls: Option<TlsSettings>,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
     /// How much history the member keeps.
@@ -239,7 +241,7 @@ fn open<S: Service + Send>(
     if is_unpersisted {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = listen(peer_socket, None)?;
+    let listener = listen(peer_socket, certificates.peers.as_ref())?;
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
@@ -342,7 +344,8 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
         let watched = settings.clone().map(|settings| Certificates::watch(settings, address.as_deref()));
         watched.transpose().map_err(ServerError::Tls)
     };
-    Ok(PortCertificates { clients: watch(&config.clients.tls, own.etcd.or(own.client))? })
+    let clients = watch(&config.clients.tls, own.etcd.or(own.client))?;
+    Ok(PortCertificates { clients, peers: watch(&config.peer_tls, own.peer)? })
 }
 
 /// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive

@@ -42,6 +42,7 @@ impl SingleMember {
             options: Options { addresses, ..Options::default() },
             peers: BTreeMap::from([(node, peers.to_string())]),
             listen_peers: None,
+            peer_tls: None,
             clients: ClientPorts { client: clients.to_string(), ..ClientPorts::default() },
             limits: ClientLimits::default(),
             retention: iosdb_gateway::Retention::default(),

@@ -7,8 +7,8 @@ use crate::{
     output::{data, line, notice},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use iosdb_core::{NodeId, Thrifty};
-use iosdb_net::tls::TlsMode;
+use iosdb_core::Thrifty;
+use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::Persistence;
 use serde_json::{Value, json};
 use std::{
@@ -204,10 +204,11 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
-    let requires_tls = file.tls.for_clients(NodeId(0)).is_some_and(|tls| tls.mode == TlsMode::Require);
+    let is_open = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
     let unencrypted = file.members.iter().flat_map(|member| {
-        let for_clients = member.client_listen_addresses().filter(|_| !requires_tls);
-        [member.peer_listen_address()].into_iter().chain(for_clients)
+        let for_peers = Some(member.peer_listen_address()).filter(|_| is_open(file.tls.for_peers(member.id)));
+        let for_clients = member.client_listen_addresses().filter(|_| is_open(file.tls.for_clients(member.id)));
+        for_peers.into_iter().chain(for_clients)
     });
     let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {

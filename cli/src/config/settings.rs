@@ -205,6 +205,21 @@ settings! {
     /// With "require", the default, clients must use TLS. The other two also serve any client without it. With
     /// "accept", the list of members for etcd clients still has `http://`.
     clients: values::tls_mode().optional() => file.tls.clients;
+    /// The certificate that this member presents to other members, as PEM. It must be valid for the host of its `peer`
+    /// address, as a server and as a client.
+    peer_certificate: path().optional() => file.tls.peer_certificate;
+    /// The private key of `peer_certificate`, as PEM.
+    peer_key: path().optional() => file.tls.peer_key;
+    /// The certificate authorities of the members, as PEM.
+    peer_ca: path().optional() => file.tls.peer_ca;
+    /// The common names that the certificate of a member may have. Required if `peer_ca` and `client_ca` share an
+    /// authority.
+    peer_names: values::names().optional() => file.tls.peer_names;
+    /// With "require", the default, other members must use TLS. The other two also serve anyone without it. With
+    /// "accept", this member still connects without TLS.
+    peers: values::tls_mode().optional() => file.tls.peers;
+    /// A file with one host on each line. These hosts may join although the cluster does not list them.
+    admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;
 

@@ -3,7 +3,7 @@
 use super::*;
 use expect_test::{Expect, expect};
 use iosdb_core::{Delegate, JournalOptions, Lease, Participant, QuorumSpec, Seal, Span, Thrifty};
-use iosdb_net::tls::TlsMode;
+use iosdb_net::tls::{PeerRules, TlsMode};
 
 const MEMBERS: &str = r#"
 [[member]]
@@ -102,6 +102,12 @@ key = "b.pem"
 client_ca = "c.pem"
 clients = "prefer"
 revoked = "d.pem"
+peer_certificate = "e.pem"
+peer_key = "f.pem"
+peer_ca = "g.pem"
+peer_names = ["h", "i"]
+peers = "accept"
+admitted = "j"
 [timing]
 heartbeat = "16ms"
 election_timeout = "170ms"
@@ -458,6 +464,10 @@ fn tls_paths_are_those_of_the_member_and_begin_at_the_file() {
     let clients = tls.for_clients(NodeId(2)).unwrap();
     assert_eq!((clients.mode, clients.certificate, clients.key), (TlsMode::Prefer, path("a2.pem"), path("b.pem")));
     assert_eq!((clients.ca, clients.revoked), (Some(path("c.pem")), Some(path("d.pem"))));
+    let peers = tls.for_peers(NodeId(2)).unwrap();
+    assert_eq!((peers.mode, peers.certificate, peers.key), (TlsMode::Accept, path("e.pem"), path("f.pem")));
+    let rules = PeerRules { names: vec!["h".to_owned(), "i".to_owned()], admitted: Some(path("j")) };
+    assert_eq!((peers.ca, peers.peers), (Some(path("g.pem")), Some(rules)));
 }
 
 #[test]
@@ -466,6 +476,8 @@ fn tls_keys_without_effect_are_refused() {
         ("[tls]\ncertificate = 'a'", "x:2: certificate in [tls] needs key too"),
         ("[tls]\nclients = 'require'", "x:2: clients in [tls] needs certificate too"),
         ("[tls]\ncertificate = 'a'\nkey = 'b'\nrevoked = 'c'", "x:4: revoked in [tls] needs client_ca"),
+        ("[tls]\npeer_certificate = 'a'\npeer_key = 'b'", "x:3: peer_key in [tls] needs peer_ca too"),
+        ("[tls]\npeer_names = []", "x:2: peer_names in [tls] must be a list of one or more names"),
         ("[node]\netcd_client_ca = 'a'", "it is now client_ca in [tls]"),
     ] {
         let error = ClusterFile::parse("x", &format!("{text}\n{MEMBERS}")).unwrap_err().to_string();

@@ -1,7 +1,7 @@
 //! The table `[tls]`: the rules between its keys, and the paths of each member's files.
 
 use iosdb_core::NodeId;
-use iosdb_net::tls::{TlsMode, TlsSettings};
+use iosdb_net::tls::{PeerRules, TlsMode, TlsSettings};
 use std::path::{Path, PathBuf};
 
 /// In a path, this stands for the id of the member, so that all members can have the same `ios.toml`.
@@ -14,6 +14,12 @@ pub struct TlsTable {
     pub key: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,
     pub clients: Option<TlsMode>,
+    pub peer_certificate: Option<PathBuf>,
+    pub peer_key: Option<PathBuf>,
+    pub peer_ca: Option<PathBuf>,
+    pub peer_names: Option<Vec<String>>,
+    pub peers: Option<TlsMode>,
+    pub admitted: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
     /// The directory of the configuration file, where relative paths begin.
     pub directory: PathBuf,
@@ -25,12 +31,21 @@ impl TlsTable {
         let certificate = ("certificate", self.certificate.is_some());
         let key = ("key", self.key.is_some());
         let client_ca = ("client_ca", self.client_ca.is_some());
+        let peer_certificate = ("peer_certificate", self.peer_certificate.is_some());
+        let peer_key = ("peer_key", self.peer_key.is_some());
+        let peer_ca = ("peer_ca", self.peer_ca.is_some());
         let needs = [
             (certificate, key),
             (key, certificate),
             (client_ca, certificate),
             (("clients", self.clients.is_some()), certificate),
-            (("revoked", self.revoked.is_some()), client_ca),
+            (peer_certificate, peer_key),
+            (peer_key, peer_ca),
+            (peer_ca, peer_certificate),
+            (("peer_names", self.peer_names.is_some()), peer_certificate),
+            (("peers", self.peers.is_some()), peer_certificate),
+            (("admitted", self.admitted.is_some()), peer_certificate),
+            (("revoked", self.revoked.is_some()), ("client_ca or peer_ca", client_ca.1 || peer_ca.1)),
         ];
         match needs.into_iter().find(|((_, is_set), (_, has_needed))| *is_set && !has_needed) {
             Some(((key, _), (needed, _))) => Err((key, format!("{key} in [tls] needs {needed} too"))),
@@ -51,6 +66,22 @@ impl TlsTable {
             key: self.path(id, &self.key)?,
             ca: self.path(id, &self.client_ca),
             revoked: self.path(id, &self.revoked),
+            unrelated_ca: self.path(id, &self.peer_ca).filter(|_| self.peer_names.is_none()),
+            peers: None,
+        })
+    }
+
+    /// The settings of the links between member `id` and the others. `None` means no TLS.
+    pub fn for_peers(&self, id: NodeId) -> Option<TlsSettings> {
+        let names = self.peer_names.clone().unwrap_or_default();
+        Some(TlsSettings {
+            mode: self.peers.unwrap_or_default(),
+            certificate: self.path(id, &self.peer_certificate)?,
+            key: self.path(id, &self.peer_key)?,
+            ca: self.path(id, &self.peer_ca),
+            revoked: self.path(id, &self.revoked),
+            unrelated_ca: self.path(id, &self.client_ca).filter(|_| names.is_empty()),
+            peers: Some(PeerRules { names, admitted: self.path(id, &self.admitted) }),
         })
     }
 }

@@ -141,6 +141,18 @@ pub(super) fn path() -> ValueType<PathBuf> {
     ValueType::new("the path of a file in quotes", |value| string(value).map(PathBuf::from), write)
 }
 
+/// A list of names that is not empty.
+pub(super) fn names() -> ValueType<Vec<String>> {
+    let read = |value: &DeValue<'_>| {
+        let items = value.as_array().filter(|items| !items.is_empty()).ok_or_else(String::new)?;
+        let name =
+            |item: &DeValue<'_>| Some(string(item)?.to_owned()).filter(|it| !it.is_empty()).ok_or_else(String::new);
+        items.iter().map(|item| name(item.get_ref())).collect()
+    };
+    let write = |names: &Vec<String>| Some(serde_json::Value::from(names.clone()).to_string());
+    ValueType::new("a list of one or more names in quotes, such as [\"a\", \"b\"]", read, write)
+}
+
 pub(super) fn tls_mode() -> ValueType<TlsMode> {
     choice(&[("accept", TlsMode::Accept), ("prefer", TlsMode::Prefer), ("require", TlsMode::Require)])
 }

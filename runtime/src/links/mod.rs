@@ -1,5 +1,6 @@
 //! TCP connections between members.
 
+mod admission;
 mod peer_stream;
 pub(crate) mod peers;
 mod reachability;

@@ -9,8 +9,9 @@
 //! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
 //!
 //! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
-//! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
-//! never changes its sender.
+//! the content of messages, and whether the sender belongs to the cluster. This module checks that a connection
+//! never changes its sender. With TLS, a link is up only after the handshake, and only while the peer's certificate is
+//! valid and [admitted](super::admission).
 //!
 //! *Bounds.* Both lanes of a link ([`PeerStream`]) have a bounded queue. A message that does not fit is dropped and
 //! counted, and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost
@@ -18,6 +19,7 @@
 //! incomplete frame of each lane is kept.
 
 use super::{
+    admission::Admission,
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
     traffic::Traffic,
@@ -33,20 +35,24 @@ use iosdb_core::{
     wire::{FrameError, Kind},
 };
 use iosdb_net::{
-    IoBatch, Listener, LogLimiter, Pipe, ReadBuffer, Slab, StreamError, enqueue_once,
+    IoBatch, Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
+    clock::unix_seconds,
+    enqueue_once,
     names::{Address, Resolver},
+    tls::TlsMode,
 };
 use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, VecDeque},
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
-/// Maximum number of accepted connections without a Hello. When another arrives, the oldest is closed. Members send
-/// their Hello at once, so a flood of other connections cannot keep them out.
+/// Maximum number of accepted connections without a Hello. When another arrives, the host that has the most of
+/// them loses its oldest. So a flood from one host cannot interrupt the handshake of a member.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
 /// Maximum number of links to non-members. Any sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
@@ -61,6 +67,8 @@ const CONNECT_TIMEOUT: Span = Span::secs(2);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
+/// Number of TLS failures that are logged before rate limiting begins. They might concern different peers.
+const REFUSAL_LOG_BURST: u32 = 10;
 
 pub(crate) struct Peers {
     me: NodeId,
@@ -69,6 +77,7 @@ pub(crate) struct Peers {
     /// The timing options of this member, from which links derive their send windows.
     options: Options,
     listener: Listener,
+    admission: Admission,
     /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or a passed deadline, without duplicates. Some may be closed already.
@@ -88,11 +97,15 @@ pub(crate) struct Peers {
     pub(crate) traffic: Traffic,
     reachability: Reachability,
     unidentified_close_log: LogLimiter,
+    refusals: Counter,
+    refusal_log: LogLimiter,
     setup_failure_log: LogLimiter,
 }
 
 struct Socket {
     stream: PeerStream,
+    /// The address of the other end.
+    remote: SocketAddr,
     state: LinkState,
     /// Whether the connection is listed in `Peers::ready`.
     is_ready: bool,
@@ -132,11 +145,13 @@ impl Peers {
         now: Time,
     ) -> Self {
         let help = "Messages to other members that were dropped because a send queue was full";
+        let tls_help = "Connections between members that TLS has refused or ended. The log has the reason";
         let mut peers = Self {
             me,
             configured_addresses: addresses.clone(),
             options: options.clone(),
             listener,
+            admission: Admission::new(addresses.clone()),
             sockets: Slab::default(),
             ready: Vec::new(),
             unsent: Vec::new(),
@@ -150,9 +165,11 @@ impl Peers {
             traffic: Traffic::new(metrics),
             reachability: Reachability::default(),
             unidentified_close_log: LogLimiter::default(),
+            refusals: metrics.counter("ios_tls_peer_failures_total", tls_help),
+            refusal_log: LogLimiter::with_burst(REFUSAL_LOG_BURST),
             setup_failure_log: LogLimiter::default(),
         };
-        peers.set_members(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
+        peers.set_dials(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
     }
 
@@ -160,6 +177,11 @@ impl Peers {
     /// this member is a learner. A learner's list of members may be outdated, so a learner also dials all other members
     /// in the file. Established links stay up.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+        self.admission.set_members(members, votes);
+        self.set_dials(now, members, votes);
+    }
+
+    fn set_dials(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
         let other_members: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
         let other_configured_peers: NodeSet =
             self.configured_addresses.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
@@ -192,6 +214,36 @@ impl Peers {
             self.reachability.retain(NodeSet::EMPTY);
         }
         self.next_deadline = Time::ZERO;
+    }
+
+    /// Closes the links whose peer has lost its certificate or its admission. Call it about once a second.
+    /// `is_changing` says whether the latest change of members is still incomplete at this member.
+    pub(crate) fn check_links(&mut self, now: Time, is_changing: bool, inputs: &mut VecDeque<Input>) {
+        self.admission.set_changing(now, is_changing);
+        for (peer, number) in self.links.clone() {
+            if let Err(why) = self.check_certificate(now, number, peer) {
+                self.close(now, number, &why, inputs);
+            }
+        }
+    }
+
+    /// If a connection has TLS, checks that the certificate at its other end is good for the id `peer`.
+    fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
+        let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
+        let Some((tls, certificates)) = socket.stream.pipe.tls().zip(self.listener.certificates()) else {
+            return Ok(());
+        };
+        let (unix_seconds, remote) = (unix_seconds(), socket.remote);
+        let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
+        let is_admitted = || self.admission.check(peer, &certificates.admitted(), |host| tls.is_valid_for(host));
+        is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_refusal(now, remote, why))
+    }
+
+    fn log_refusal(&mut self, now: Time, address: SocketAddr, why: &str) {
+        self.refusals.inc();
+        if let Some(suppressed) = self.refusal_log.record(now) {
+            tracing::warn!(%address, why, suppressed, "TLS has refused a connection between members");
+        }
     }
 
     /// The listening socket, to register it with a poll.
@@ -332,16 +384,19 @@ impl Peers {
     fn accept(&mut self, now: Time, registry: &Registry, inputs: &mut VecDeque<Input>) {
         for (pipe, address) in self.listener.accept(now) {
             let unidentified = self.sockets.iter_mut().filter_map(|(number, socket)| match socket.state {
-                LinkState::Unidentified { deadline } => Some((deadline, number)),
+                LinkState::Unidentified { deadline } => Some((socket.remote.ip(), deadline, number)),
                 _ => None,
             });
-            let unidentified: Vec<(Time, u64)> = unidentified.collect();
+            let unidentified: Vec<(IpAddr, Time, u64)> = unidentified.collect();
             if unidentified.len() >= UNIDENTIFIED_MAX {
-                let (_, oldest) = unidentified.into_iter().min().expect("the list is not empty");
+                let count = |host: &IpAddr| unidentified.iter().filter(|(other, ..)| other == host).count();
+                let ranks =
+                    unidentified.iter().map(|(host, deadline, number)| (Reverse(count(host)), deadline, number));
+                let (.., &oldest) = ranks.min().expect("the list is not empty");
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
             let state = LinkState::Unidentified { deadline: now + HELLO_TIMEOUT };
-            if let Err(error) = self.register_socket(pipe, state, registry)
+            if let Err(error) = self.register_socket(pipe, address, state, registry)
                 && let Some(suppressed) = self.setup_failure_log.record(now)
             {
                 tracing::warn!(%address, %error, suppressed, "could not set up a connection to the peer port");
@@ -349,11 +404,17 @@ impl Peers {
         }
     }
 
-    fn register_socket(&mut self, pipe: Pipe, state: LinkState, registry: &Registry) -> io::Result<()> {
+    fn register_socket(
+        &mut self,
+        pipe: Pipe,
+        remote: SocketAddr,
+        state: LinkState,
+        registry: &Registry,
+    ) -> io::Result<()> {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
         stream.pipe.register(registry, Source::Peer(number).token())?;
-        self.sockets.insert(Socket { stream, state, is_ready: false, has_unsent: false });
+        self.sockets.insert(Socket { stream, remote, state, is_ready: false, has_unsent: false });
         Ok(())
     }
 
@@ -394,11 +455,16 @@ impl Peers {
         // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
         dial.last_address = Some(address);
-        let connect_result = TcpStream::connect(address);
+        let name = dial.addresses[dial.attempts.saturating_sub(1) % dial.addresses.len()].to_string();
+        let certificates = self.listener.certificates().filter(|certificates| certificates.mode() >= TlsMode::Prefer);
+        let pipe = TcpStream::connect(address).map(Pipe::new).and_then(|pipe| match certificates {
+            Some(certificates) => Ok(pipe.with_tls(certificates.session_to(&name)?)),
+            None => Ok(pipe),
+        });
         let deadline = now + CONNECT_TIMEOUT;
         self.next_deadline = self.next_deadline.min(deadline);
-        if let Err(error) = connect_result
-            .and_then(|socket| self.register_socket(Pipe::new(socket), LinkState::Dialing { peer, deadline }, registry))
+        if let Err(error) =
+            pipe.and_then(|pipe| self.register_socket(pipe, address, LinkState::Dialing { peer, deadline }, registry))
         {
             self.dial_failed(now, peer, &error.to_string());
         }
@@ -436,10 +502,12 @@ impl Peers {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
             LinkState::Dialing { peer, deadline } => match socket.stream.pipe.finish_connect() {
-                Ok(true) => {
-                    self.link_up(now, number, peer, inputs);
-                    self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
+                Ok(true) if socket.stream.pipe.tls().is_none() => self.dial_succeeded(now, number, peer, inputs),
+                Ok(true) if now < deadline => {
+                    // A flush sends the next part of the handshake.
+                    enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
                 }
+                Ok(true) => return self.close(now, number, "the TLS handshake takes too long", inputs),
                 Ok(false) if now < deadline => return,
                 Ok(false) => return self.close(now, number, "no answer", inputs),
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
@@ -449,9 +517,27 @@ impl Peers {
             }
             LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
         }
-        if let Err(why) = self.read(now, number, read_buffer, inputs) {
+        let read = self.read(now, number, read_buffer, inputs);
+        if let Err(why) = read.and_then(|()| self.finish_handshake(now, number, inputs)) {
             self.close(now, number, &why, inputs);
         }
+    }
+
+    /// Brings a link up if this member has dialed it, and its TLS handshake is complete.
+    fn finish_handshake(&mut self, now: Time, number: u64, inputs: &mut VecDeque<Input>) -> Result<(), String> {
+        if let Some(Socket { state: LinkState::Dialing { peer, .. }, stream, .. }) = self.sockets.get_mut(number)
+            && stream.pipe.tls().is_some_and(|tls| !tls.is_handshaking())
+        {
+            let peer = *peer;
+            self.check_certificate(now, number, peer)?;
+            self.dial_succeeded(now, number, peer, inputs);
+        }
+        Ok(())
+    }
+
+    fn dial_succeeded(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
+        self.link_up(now, number, peer, inputs);
+        self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
     }
 
     /// Reads from one connection, up to the byte limit for one loop iteration. The error says why to close it.
@@ -473,6 +559,11 @@ impl Peers {
         }
         if socket.stream.pipe.queued() > 0 {
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
+        }
+        if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
+            // The queue has an alert. If this fails, the other side only sees the end of the connection.
+            let (_, remote) = (socket.stream.pipe.flush(None), socket.remote);
+            self.log_refusal(now, remote, why);
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
@@ -499,10 +590,12 @@ impl Peers {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
             (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
+            (LinkState::Dialing { .. }, _) => return Err("it speaks before this member has sent a Hello".to_owned()),
             (_, Some(node)) if !self.has_room_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
             (_, Some(node)) if node != self.me => {
+                self.check_certificate(now, number, node)?;
                 self.link_up(now, number, node, inputs);
                 node
             }

@@ -5,7 +5,11 @@ use der::{
     Decode, Reader, SliceReader,
     asn1::{AnyRef, GeneralizedTime, UtcTime},
 };
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::{
+    client::verify_server_name,
+    pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm},
+    server::ParsedCertificate,
+};
 use std::time::Duration;
 
 const SEQUENCE: u8 = 0x30;
@@ -56,18 +60,11 @@ pub(super) struct Certificate {
 
 /// Identifies a certificate in a revocation list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Serial {
+pub(super) struct Serial {
     /// The serial number, big-endian.
-    pub number: Vec<u8>,
+    number: Vec<u8>,
     /// The encoded name of the issuer.
     issuer: Vec<u8>,
-}
-
-impl Serial {
-    /// The common name of the authority that has issued the certificate.
-    pub fn issuer_name(&self) -> Option<String> {
-        common_name(&self.issuer)
-    }
 }
 
 /// The certificates in a revocation list; `None` if it is malformed. Its signature and dates are not checked: the
@@ -83,18 +80,6 @@ pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
         Some(Serial { number: elements(entry.content)?.first()?.content.to_vec(), issuer: issuer.content.to_vec() })
     };
     elements(entries)?.into_iter().map(serial).collect()
-}
-
-/// The common name in an encoded subject or issuer. If there are several, the last one is used, as in etcd.
-fn common_name(encoded: &[u8]) -> Option<String> {
-    let mut name = None;
-    for set in elements(encoded)? {
-        for attribute in elements(set.content)? {
-            let [id, value] = elements(attribute.content)?[..] else { return None };
-            name = if id.content == COMMON_NAME { Some(value.content) } else { name };
-        }
-    }
-    String::from_utf8(name?.to_vec()).ok()
 }
 
 /// One DER-encoded value.
@@ -196,9 +181,21 @@ impl Certificate {
         self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
     }
 
-    /// The common name of the certificate's subject.
+    /// The common name of the certificate's subject. If there are several, the last one is used, as in etcd.
     pub fn common_name(&self) -> Option<String> {
-        common_name(&self.subject)
+        let mut name = None;
+        for set in elements(&self.subject)? {
+            for attribute in elements(set.content)? {
+                let [id, value] = elements(attribute.content)?[..] else { return None };
+                name = if id.content == COMMON_NAME { Some(value.content) } else { name };
+            }
+        }
+        String::from_utf8(name?.to_vec()).ok()
+    }
+
+    /// Whether the certificate is valid for a host name or an IP address.
+    pub fn covers(der: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
+        ParsedCertificate::try_from(der).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
     }
 
     pub fn serial(&self) -> Serial {

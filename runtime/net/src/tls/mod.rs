@@ -5,6 +5,7 @@
 
 mod certificate;
 mod client;
+mod peers;
 mod provider;
 mod reload;
 mod session;
@@ -12,16 +13,16 @@ mod session;
 mod tests;
 mod verify;
 
-pub use certificate::Serial;
 pub use client::{ClientTls, client_config, connect};
+pub use peers::PeerRules;
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
 
 use crate::NATIVE_ALPN;
-use certificate::{Certificate, revoked_serials};
+use certificate::{Certificate, Serial, revoked_serials};
 use provider::{provider, signing_key};
 use rustls::{
-    RootCertStore, ServerConfig,
+    ClientConfig, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
     server::{NoServerSessionStorage, WebPkiClientVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
@@ -69,6 +70,10 @@ pub struct TlsSettings {
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
     pub revoked: Option<PathBuf>,
+    /// The authorities of the other kind of port, if they must have nothing in common with `ca`.
+    pub unrelated_ca: Option<PathBuf>,
+    /// Present at the port for members, which needs `ca`.
+    pub peers: Option<PeerRules>,
 }
 
 /// A file that cannot be used.
@@ -93,6 +98,10 @@ type Contents = BTreeMap<PathBuf, Vec<u8>>;
 #[derive(Debug)]
 struct LoadedFiles {
     config: Arc<ServerConfig>,
+    /// For connections to other members. `None` at a port for clients.
+    dialer: Option<Arc<ClientConfig>>,
+    /// The hosts in [`PeerRules::admitted`].
+    admitted: Vec<String>,
     /// Checks the certificate of the other side, if it needs one.
     verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.
@@ -103,7 +112,9 @@ struct LoadedFiles {
 
 impl TlsSettings {
     fn read(&self) -> Result<Contents, TlsFileError> {
-        let paths = [&self.certificate, &self.key].into_iter().chain(&self.ca).chain(&self.revoked);
+        let admitted = self.peers.as_ref().and_then(|rules| rules.admitted.as_ref());
+        let optional = [self.ca.as_ref(), self.revoked.as_ref(), self.unrelated_ca.as_ref(), admitted];
+        let paths = [&self.certificate, &self.key].into_iter().chain(optional.into_iter().flatten());
         paths.map(|path| Ok((path.clone(), read(path)?))).collect()
     }
 
@@ -117,31 +128,33 @@ impl TlsSettings {
             Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
             None => config.with_no_client_auth(),
         };
-        let mut config = config.with_cert_resolver(identity);
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()];
+        let mut config = config.with_cert_resolver(identity.clone());
+        let (dialer, admitted) = match (&self.peers, &verifier) {
+            (None, _) => (None, Vec::new()),
+            (Some(rules), Some(verifier)) => {
+                (Some(peers::dialer(verifier.clone(), identity)), rules.admitted_hosts(contents)?)
+            }
+            (Some(_), None) => return Err(file_error(&self.certificate, "is for members, and needs a CA".to_owned())),
+        };
+        config.alpn_protocols = match self.peers {
+            Some(_) => vec![peers::PEER_ALPN.to_vec()],
+            None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()],
+        };
         // A resumed session would skip the check of a certificate that has expired meanwhile.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
-        Ok(LoadedFiles { config: Arc::new(config), verifier, chain, authorities })
+        Ok(LoadedFiles { config: Arc::new(config), dialer, admitted, verifier, chain, authorities })
     }
 
     fn verifier(&self, ca: &Path, contents: &Contents) -> Result<Arc<ClientVerifier>, TlsFileError> {
         let trusted = certificates(ca, &contents[ca])?;
+        self.check_unrelated(&trusted, contents)?;
         let standard = WebPkiClientVerifier::builder_with_provider(roots(ca, &trusted)?, provider());
         let standard = standard.build().map_err(|error| file_error(ca, error.to_string()))?;
         let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
-        Ok(Arc::new(ClientVerifier { standard, trusted, revoked: revoked.unwrap_or_default() }))
+        let peer_names = self.peers.as_ref().map(|rules| rules.names.clone());
+        Ok(Arc::new(ClientVerifier { standard, trusted, revoked: revoked.unwrap_or_default(), peer_names }))
     }
-}
-
-/// The certificates that the revocation lists in a file name.
-pub fn revoked_in(path: &Path) -> Result<BTreeSet<Serial>, TlsFileError> {
-    parse_revoked(path, &read(path)?)
-}
-
-/// The first certificate in a file, as a revocation list would name it.
-pub fn serial_of(path: &Path) -> Result<Serial, TlsFileError> {
-    Ok(certificates(path, &read(path)?)?[0].serial())
 }
 
 fn parse_revoked(path: &Path, text: &[u8]) -> Result<BTreeSet<Serial>, TlsFileError> {

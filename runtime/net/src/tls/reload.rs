@@ -8,8 +8,8 @@
 use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsMode, TlsSettings,
     certificate::{Certificate, SERVER_AUTH, date},
-    file_error,
-    verify::Side,
+    connect, file_error,
+    verify::{Side, explain},
 };
 use crate::{
     clock::{Clock, unix_seconds},
@@ -19,9 +19,8 @@ use crate::{
 use iosdb_core::Time;
 use rustls::{
     ServerConnection,
-    client::verify_server_name,
-    pki_types::{CertificateDer, ServerName},
-    server::ParsedCertificate,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::danger::ClientCertVerifier,
 };
 use std::{
     collections::BTreeMap,
@@ -119,7 +118,21 @@ impl Certificates {
     pub fn session(&self) -> io::Result<Session> {
         let loaded = self.loaded();
         let connection = ServerConnection::new(loaded.config.clone()).map_err(io::Error::other)?;
-        Ok(Session::new(connection.into(), Side::Server).checked_by(self, &loaded))
+        let side = if loaded.dialer.is_some() { Side::Peer } else { Side::Server };
+        Ok(Session::new(connection.into(), side).checked_by(self, &loaded))
+    }
+
+    /// This member's side of a connection that it makes to the member at `address`, a `host:port`. Fails if these are
+    /// the certificates of a port for clients.
+    pub fn session_to(&self, address: &str) -> io::Result<Session> {
+        let loaded = self.loaded();
+        let config = loaded.dialer.clone().ok_or_else(|| io::Error::other("the certificates are not for members"))?;
+        Ok(Session::new(connect(config, address)?.into(), Side::Peer).checked_by(self, &loaded))
+    }
+
+    /// The hosts that an operator has admitted as members.
+    pub fn admitted(&self) -> Vec<String> {
+        self.loaded().admitted.clone()
     }
 }
 
@@ -133,6 +146,8 @@ enum Defect {
     Name,
     /// The file of client authorities has no authority that is valid now.
     NoAuthority,
+    /// Members with the same files would refuse this member.
+    Refused,
 }
 
 pub(super) struct Reloader {
@@ -215,7 +230,7 @@ impl Reloader {
     /// Shares the TLS configuration and the status of the files in use with the event loop.
     fn publish(&self, unix_seconds: u64) {
         let (defects, first_to_expire) = (self.defects(&self.loaded, unix_seconds), self.loaded.first_to_expire());
-        let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
+        let defect = [Defect::Name, Defect::NoAuthority, Defect::Refused].iter().find_map(|defect| defects.get(defect));
         let Shared { loaded, status } = &mut *lock(&self.shared);
         *loaded = self.loaded.clone();
         (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);
@@ -245,9 +260,7 @@ impl Reloader {
     }
 
     fn covers_host(&self, certificate: &Certificate) -> bool {
-        let der = CertificateDer::from(&certificate.der[..]);
-        let parsed_and_host = ParsedCertificate::try_from(&der).ok().zip(self.host.as_ref());
-        parsed_and_host.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
+        self.host.as_ref().is_some_and(|host| Certificate::covers(&certificate.der[..].into(), host))
     }
 
     fn defects(&self, loaded: &LoadedFiles, unix_seconds: u64) -> BTreeMap<Defect, TlsFileError> {
@@ -264,6 +277,10 @@ impl Reloader {
             .into_iter()
             .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
         let mut defects: BTreeMap<_, _> = found.collect();
+        if let Some(why) = loaded.refusal_by_peers(unix_seconds).filter(|_| !defects.contains_key(&Defect::Dates)) {
+            let why = format!("would be refused by the other members: {why}");
+            defects.insert(Defect::Refused, file_error(&self.files.certificate, why));
+        }
         let is_usable =
             |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.validity_error(unix_seconds).is_none();
         if let Some(path) = self.files.ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
@@ -275,7 +292,7 @@ impl Reloader {
 
     fn warn_of_defects(&self, unix_seconds: u64) {
         for why in self.defects(&self.loaded, unix_seconds).into_values() {
-            tracing::warn!(%why, "clients may fail with the certificates in use");
+            tracing::warn!(%why, "connections may fail with the certificates in use");
         }
     }
 
@@ -293,6 +310,14 @@ impl LoadedFiles {
             self.chain[1..].iter().find(|parent| parent.subject == child.issuer && !parent.is_self_issued())
         };
         std::iter::successors(self.chain.first(), issuer).take(self.chain.len()).collect()
+    }
+
+    /// If these are the files for other members: why a member with the same files would refuse this one.
+    fn refusal_by_peers(&self, unix_seconds: u64) -> Option<String> {
+        let verifier = self.verifier.as_ref().filter(|_| self.dialer.is_some())?;
+        let chain: Vec<CertificateDer<'_>> = self.chain.iter().map(|certificate| certificate.der[..].into()).collect();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
+        verifier.verify_client_cert(&chain[0], &chain[1..], now).err().map(|error| explain(&error, Side::Peer))
     }
 
     fn first_to_expire(&self) -> &Certificate {

@@ -7,7 +7,7 @@ use super::{
 };
 use rustls::{
     Connection,
-    pki_types::{CertificateDer, UnixTime},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::ClientCertVerifier,
 };
 use std::{
@@ -91,10 +91,23 @@ impl Session {
         self.connection.alpn_protocol()
     }
 
+    pub fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
+    fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
+    }
+
     /// The common name in the verified certificate of the other side.
     pub fn identity(&self) -> Option<String> {
-        let certificates = self.connection.peer_certificates().filter(|_| !self.connection.is_handshaking())?;
-        Certificate::parse(certificates.first()?)?.common_name()
+        Certificate::parse(self.verified_certificate()?)?.common_name()
+    }
+
+    /// Whether the other side has a verified certificate for `host`, a name or an IP address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let certificate_and_host = self.verified_certificate().zip(ServerName::try_from(host).ok());
+        certificate_and_host.is_some_and(|(certificate, host)| Certificate::covers(certificate, &host))
     }
 
     /// Why the handshake has failed. Call it when the connection ends; it returns a failure only once.

@@ -275,6 +275,33 @@ fn revocation_lists_are_read_as_pem_and_as_der_and_damage_is_refused() {
 }
 
 #[test]
+fn authorities_of_clients_and_members_must_be_unrelated() {
+    let (fixture, stranger) = (Fixture::new(), Fixture::new());
+    let child =
+        CertifiedIssuer::signed_by(ca_params("child"), KeyPair::generate().unwrap(), &fixture.authority).unwrap();
+    let [own, other] = ["ca", "other"].map(|name| fixture.files.key.with_file_name(name));
+    let is_refused = |own_ca: String, other_ca: String| {
+        fs::write(&own, own_ca).and_then(|()| fs::write(&other, other_ca)).unwrap();
+        let files = TlsSettings { unrelated_ca: Some(other.clone()), ..fixture.files.clone() };
+        Certificates::watch(files, None).is_err_and(|error| error.why.contains("peer_names"))
+    };
+    let (root, stranger) = (|| fixture.authority.pem(), || stranger.authority.pem());
+    assert!(!is_refused(root(), stranger()), "the same name with another key is another authority");
+    assert!(is_refused(root(), stranger() + &root()));
+    assert!(is_refused(root(), child.pem()) && is_refused(child.pem(), root()));
+}
+
+#[test]
+fn a_member_keeps_the_authority_that_its_own_certificate_needs() {
+    let fixture = Fixture::new();
+    let files = TlsSettings { peers: Some(PeerRules::default()), ..fixture.files.clone() };
+    let mut reloader = Reloader::new(files, Some("localhost:2380"), NOW).unwrap();
+    assert_eq!(reloader.status().defect, None);
+    fs::write(fixture.files.ca.as_ref().unwrap(), Fixture::new().authority.pem()).unwrap();
+    assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("would be refused by the other members"));
+}
+
+#[test]
 fn the_parser_does_not_panic_on_damaged_certificates() {
     let der = Fixture::new().authority.der().to_vec();
     for at in 0..der.len() {

@@ -31,6 +31,8 @@ pub(super) struct ClientVerifier {
     pub standard: Arc<dyn ClientCertVerifier>,
     pub trusted: Vec<Certificate>,
     pub revoked: BTreeSet<Serial>,
+    /// Present if the other side is a member: see [`PeerRules::names`](super::PeerRules::names).
+    pub peer_names: Option<Vec<String>>,
 }
 
 /// Like [`ClientVerifier`], for servers.
@@ -82,6 +84,19 @@ fn is_among(trusted: &[Certificate], certificate: &Certificate) -> bool {
 }
 
 impl ClientVerifier {
+    /// The rules that only the certificate of a member must follow. A member both connects and listens.
+    fn check_peer(&self, certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
+        let Some(names) = &self.peer_names else { return Ok(()) };
+        let name = certificate.common_name().unwrap_or_default();
+        if certificate.is_version_1 || certificate.names.is_empty() {
+            refuse("names no host, so it cannot be that of a member")
+        } else if !names.is_empty() && !names.contains(&name) {
+            refuse(format_args!("has the common name {name:?}, which is not in peer_names"))
+        } else {
+            check_dates_and_usage(certificate, SERVER_AUTH, now)
+        }
+    }
+
     fn check_revocation(&self, chain: &[&CertificateDer<'_>]) -> Result<(), Error> {
         // An intermediate certificate that cannot be parsed might be a revoked one, so it is refused too.
         for der in chain.iter().filter(|_| !self.revoked.is_empty()) {
@@ -121,13 +136,14 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let certificate = parse(der)?;
         check_dates_and_usage(&certificate, CLIENT_AUTH, now)?;
+        self.check_peer(&certificate, now)?;
         self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
         if is_among(&self.trusted, &certificate) {
             Ok(ClientCertVerified::assertion())
         } else if certificate.is_version_1 {
             self.verify_version_1(&certificate).map(|()| ClientCertVerified::assertion())
         } else if certificate.is_ca {
-            refuse(format_args!("belongs to an authority (CA:true), and is not itself in client_ca. {HOW_TO_ISSUE}"))
+            refuse(format_args!("belongs to an authority (CA:true), and is not itself a trusted one. {HOW_TO_ISSUE}"))
         } else {
             self.standard.verify_client_cert(der, intermediates, now)
         }
@@ -216,6 +232,8 @@ impl ServerCertVerifier for ServerVerifier {
 pub(super) enum Side {
     Client,
     Server,
+    /// Either end of a link between members.
+    Peer,
 }
 
 /// Why a session has failed.
@@ -231,6 +249,17 @@ pub(super) fn explain(error: &Error, side: Side) -> String {
         },
         Error::InvalidCertificate(CertificateError::UnknownIssuer) if side == Side::Client => {
             "the issuer of its certificate is not in this client's CA file".to_owned()
+        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Peer => {
+            "the other side does not speak TLS. If it is a member, check `peers` in [tls] at both".to_owned()
+        }
+        Error::NoCertificatesPresented if side == Side::Peer => "the other side has sent no certificate".to_owned(),
+        Error::NoApplicationProtocol if side == Side::Peer => "the other side is a client, not a member".to_owned(),
+        Error::AlertReceived(alert) if side == Side::Peer => {
+            format!("the other side has sent the TLS alert {alert:?}; its log says why")
+        }
+        Error::InvalidCertificate(CertificateError::UnknownIssuer) if side == Side::Peer => {
+            "the issuer is not in peer_ca, or an intermediate certificate is missing".to_owned()
         }
         Error::NoCertificatesPresented => {
             "the client has sent no certificate. It needs one issued by an authority in client_ca".to_owned()

@@ -1,0 +1,114 @@
+//! TLS between members. Both ends of a link present a certificate, and check that of the other in the same way.
+//!
+//! The handshake does not check host names. Which host may be which member changes with the cluster's configuration, so
+//! the owner of the link asks [`Session::is_valid_for`](super::Session::is_valid_for), whichever end has connected.
+
+use super::{
+    Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider,
+    verify::ClientVerifier,
+};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    client::{
+        Resumption,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::danger::ClientCertVerifier,
+    sign::SingleCertAndKey,
+};
+use std::{path::PathBuf, sync::Arc};
+
+/// The name of the protocol between members in a TLS handshake.
+pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
+
+/// The settings that only the port for members has.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PeerRules {
+    /// Unless this is empty, a member's certificate must have one of these common names.
+    pub names: Vec<String>,
+    /// A file with the hosts that may connect although the cluster does not list them: one on each line.
+    pub admitted: Option<PathBuf>,
+}
+
+impl PeerRules {
+    /// The hosts in the file `admitted`. A comment begins with `#`.
+    pub(super) fn admitted_hosts(&self, contents: &Contents) -> Result<Vec<String>, TlsFileError> {
+        let Some(path) = &self.admitted else { return Ok(Vec::new()) };
+        let text = String::from_utf8_lossy(&contents[path]);
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+        let host = |(line, number): (&str, usize)| match ServerName::try_from(line) {
+            Ok(_) => Ok(line.to_owned()),
+            Err(_) => Err(file_error(path, format!("line {number} must be a host name or IP address, without a port"))),
+        };
+        lines.zip(1..).filter(|(line, _)| !line.is_empty()).map(host).collect()
+    }
+}
+
+impl TlsSettings {
+    /// Fails if an authority in [`TlsSettings::unrelated_ca`] is among the `trusted` ones, or if one of the two has
+    /// issued the other. Then a client's certificate could pass for a member's, or the reverse.
+    pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
+        let Some(path) = &self.unrelated_ca else { return Ok(()) };
+        let algorithms = provider().signature_verification_algorithms.all;
+        let are_related = |a: &Certificate, b: &Certificate| {
+            a.key_info == b.key_info || a.is_signed_by(b, algorithms) || b.is_signed_by(a, algorithms)
+        };
+        if certificates(path, &contents[path])?.iter().any(|other| trusted.iter().any(|own| are_related(own, other))) {
+            let why = "client_ca and peer_ca share an authority, so a client's certificate could make a member. Use \
+                separate authorities, or list the common names of the members' certificates in [tls], such as: \
+                peer_names = [\"node-1\", \"node-2\", \"node-3\"]";
+            return Err(file_error(path, why.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// The configuration with which a member connects to another.
+pub(super) fn dialer(verifier: Arc<ClientVerifier>, identity: Arc<SingleCertAndKey>) -> Arc<ClientConfig> {
+    let config = ClientConfig::builder_with_provider(provider());
+    let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ListeningPeer(verifier)));
+    let mut config = config.with_client_cert_resolver(identity);
+    (config.alpn_protocols, config.resumption) = (vec![PEER_ALPN.to_vec()], Resumption::disabled());
+    Arc::new(config)
+}
+
+/// Verifies the member that listens like one that connects.
+#[derive(Debug)]
+struct ListeningPeer(Arc<ClientVerifier>);
+
+impl ServerCertVerifier for ListeningPeer {
+    fn verify_server_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.0.verify_client_cert(der, intermediates, now).map(|_| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, der, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, der, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,131 @@
+//! Which host may be which member, on links with TLS.
+//!
+//! A link carries the whole log, so a certificate from the right authority is not enough. A peer that claims an id
+//! needs a certificate for one of these hosts:
+//! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
+//! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. The new members
+//!   may need the log of a removed one, and a removed member stops only if it learns of its removal.
+//! - The host in this member's own file, while this member is a learner or a change is not complete here. It may have
+//!   started after the change began, and then knows the other members only from its file.
+//! - A host that an operator has admitted.
+
+use iosdb_core::{NodeId, Span, Time};
+use iosdb_net::names::host_of;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a removed member is still served after its removal is complete.
+const FAREWELL: Span = Span::secs(3);
+
+pub(super) struct Admission {
+    /// The addresses in this member's configuration file.
+    in_file: BTreeMap<NodeId, String>,
+    /// The addresses of the members in this epoch.
+    members: BTreeMap<NodeId, String>,
+    /// The addresses that recent changes have removed.
+    former: BTreeSet<(NodeId, String)>,
+    /// When `former` is cleared. `None` until the change is complete.
+    farewell_ends: Option<Time>,
+    is_changing: bool,
+    votes: bool,
+}
+
+impl Admission {
+    /// Admits no member until [`Admission::set_members`].
+    pub(super) fn new(in_file: BTreeMap<NodeId, String>) -> Self {
+        let (members, former) = Default::default();
+        Self { in_file, members, former, farewell_ends: None, is_changing: false, votes: true }
+    }
+
+    /// Sets the members of this epoch. For a member without an address, the file counts.
+    pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+        let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.in_file.get(&id)).cloned();
+        let new = members.iter().filter_map(|(id, recorded)| Some((*id, address(*id, recorded)?))).collect();
+        let old = std::mem::replace(&mut self.members, new);
+        for removed in old.into_iter().filter(|(id, address)| self.members.get(id) != Some(address)) {
+            self.former.insert(removed);
+            self.farewell_ends = None;
+        }
+        self.votes = votes;
+    }
+
+    /// Records whether the latest change of members is still incomplete here.
+    pub(super) fn set_changing(&mut self, now: Time, is_changing: bool) {
+        self.is_changing = is_changing;
+        if !is_changing && *self.farewell_ends.get_or_insert(now + FAREWELL) <= now {
+            self.former.clear();
+        }
+    }
+
+    /// Checks a peer that claims the id `peer`. `is_valid_for` says whether its certificate covers a host.
+    pub(super) fn check(
+        &self,
+        peer: NodeId,
+        admitted: &[String],
+        is_valid_for: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
+        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing || !self.votes);
+        let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
+        if hosts.chain(admitted.iter().map(String::as_str)).any(is_valid_for) {
+            return Ok(());
+        }
+        let problem = match self.members.get(&peer) {
+            Some(address) => format!("its certificate is not valid for {}, the host of {peer}", host_of(address)),
+            None => format!("{peer} is not a member"),
+        };
+        Err(format!("{problem}. To let it join, add its host to the file that `admitted` in [tls] names"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(all: &[(u8, Option<&str>)]) -> BTreeMap<NodeId, Option<String>> {
+        all.iter().map(|(id, host)| (NodeId(*id), host.map(|host| format!("{host}:1")))).collect()
+    }
+
+    /// A voter whose file lists the hosts a, b and c, and whose cluster has the first two.
+    fn voter() -> Admission {
+        let in_file = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
+        let mut admission = Admission::new(in_file.collect());
+        admission.set_members(&members(&[(0, None), (1, None)]), true);
+        admission
+    }
+
+    fn admits(admission: &Admission, id: u8, host: &str) -> bool {
+        admission.check(NodeId(id), &["admitted".to_owned()], |name| name == host).is_ok()
+    }
+
+    #[test]
+    fn a_voter_admits_a_member_at_its_own_host_and_admitted_hosts() {
+        let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "admitted")].map(|(id, host)| admits(&voter(), id, host));
+        assert_eq!(verdicts, [true, false, false, true]);
+    }
+
+    #[test]
+    fn the_file_counts_for_a_learner_and_during_a_change() {
+        let mut admission = voter();
+        admission.set_changing(Time(1), true);
+        assert!(admits(&admission, 2, "c"));
+        admission.set_changing(Time(1), false);
+        assert!(!admits(&admission, 2, "c"));
+        admission.set_members(&members(&[(0, None), (1, None)]), false);
+        assert!(admits(&admission, 2, "c") && !admits(&admission, 2, "b"));
+    }
+
+    #[test]
+    fn a_removed_or_moved_member_loses_its_host_after_the_change_is_complete() {
+        for after in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
+            let (mut admission, complete) = (voter(), Time(1) + Span::secs(999));
+            admission.set_changing(Time(1), false);
+            admission.set_members(&after, true);
+            for (now, is_changing, expected) in
+                [(Time(2), true, true), (complete, false, true), (complete + FAREWELL, false, false)]
+            {
+                admission.set_changing(now, is_changing);
+                assert_eq!(admits(&admission, 1, "b"), expected);
+            }
+        }
+    }
+}
