@@ -27,6 +27,14 @@ impl ClientTls {
 pub enum Session {}
 
 impl Session {
+    pub fn is_handshaking(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn has_received_data(&self) -> bool {
+        match *self {}
+    }
+
     pub fn receive(&mut self, _: &[u8], _: impl FnMut(&[u8])) -> Result<(), String> {
         match *self {}
     }

@@ -105,6 +105,11 @@ impl Pipe {
         self.tls.as_deref_mut()
     }
 
+    /// Whether the next read may have to do the expensive part of TLS.
+    pub fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
+    }
+
     /// Registers the socket with a poll. Pass the poll's events to [`Pipe::ready`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
@@ -242,6 +247,10 @@ impl Pipe {
             self.tls = None;
         }
         let Some(tls) = &mut self.tls else { return consume(bytes) };
+        // The client has given up while its first message waited. An answer would only delay the other handshakes.
+        if self.has_ended && !tls.has_received_data() && bytes.first() == Some(&TLS_HANDSHAKE) {
+            return Err(PipeError::Closed.into());
+        }
         let mut result = Ok(());
         let decrypted = tls.receive(bytes, |plain| {
             if result.is_ok() {

@@ -52,7 +52,7 @@ pub(super) struct Connection {
     pub(super) active_at: Time,
     /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
-    /// Whether the connection is listed in `Clients::readable`.
+    /// Whether the connection is listed in `Clients::readable` or `Clients::handshakes`.
     pub(super) is_in_read_queue: bool,
     /// Whether the connection is listed in `Clients::unsent`.
     pub(super) is_in_send_queue: bool,
@@ -127,9 +127,9 @@ impl Connection {
         self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
     }
 
-    /// The socket for a batched read, if [`Connection::may_read`].
+    /// The socket for a batched read, if [`Connection::may_read`]. A handshake waits for its turn instead.
     pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
-        if self.may_read() { self.pipe.batch_read_socket() } else { None }
+        if self.may_read() && !self.pipe.is_handshaking() { self.pipe.batch_read_socket() } else { None }
     }
 
     /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.

@@ -9,7 +9,7 @@
 //! methods in this file are the interface for the event loop, and exchange only [seam](crate::seam) types with it.
 //!
 //! Every loop iteration serves the other members before the clients. To stay short, an iteration limits how many
-//! connections it accepts or closes, and how much it [reads](receive).
+//! connections it accepts or closes, how many TLS handshakes it advances, and how much it [reads](receive).
 
 mod certificate_checks;
 mod connection;
@@ -89,6 +89,8 @@ pub(crate) struct Clients {
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
     readable: VecDeque<ConnectionId>,
+    /// Like `readable`, for the connections whose TLS handshake waits for its turn.
+    handshakes: VecDeque<ConnectionId>,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
     io_batch: IoBatch,
@@ -115,6 +117,7 @@ impl Clients {
             router,
             is_open: false,
             readable: VecDeque::new(),
+            handshakes: VecDeque::new(),
             unsent: Vec::new(),
             io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),
@@ -174,7 +177,7 @@ impl Clients {
 
     /// When the next loop iteration is due even without an event, unless [`Clients::needs_diagnostics`].
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let has_work = !self.readable.is_empty() || self.gateway.is_active();
+        let has_work = !self.readable.is_empty() || !self.handshakes.is_empty() || self.gateway.is_active();
         let listeners = self.listeners.iter().map(|(listener, _)| listener.deadline());
         // The timers of the gateway run only in turns, which need the status of the node.
         let gateway = self.gateway.deadline().filter(|_| self.is_open);

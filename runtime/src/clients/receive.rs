@@ -18,6 +18,9 @@ const READ_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of deadlines handled in one loop iteration. Connections that were opened together, and there may be
 /// many, also time out together.
 const DEADLINES_PER_TURN: usize = 64;
+/// Maximum number of steps of TLS handshakes in one loop iteration. Each makes or verifies a signature. After a restart
+/// all clients connect at once, and without a limit the member would miss heartbeats.
+const HANDSHAKES_PER_TURN: usize = 4;
 
 impl Clients {
     /// Accepts connections, handles timeouts, and reads. Native requests are appended to `inputs`; HTTP and gRPC
@@ -35,6 +38,12 @@ impl Clients {
         }
         self.check_certificates(now, inputs);
         self.read_round_robin(now, inputs);
+        for _ in 0..HANDSHAKES_PER_TURN {
+            let Some(id) = self.handshakes.pop_front() else { break };
+            if let Err(why) = self.read(now, id, None, &mut { READ_BYTES_PER_TURN }, inputs) {
+                self.close(now, id, &why, inputs);
+            }
+        }
     }
 
     fn accept(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
@@ -80,8 +89,12 @@ impl Clients {
                 .receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.batch_read_socket()));
             for index in 0..batch_size {
                 let id = self.readable.pop_front().expect("only the end of the queue is removed");
+                if self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking()) {
+                    self.handshakes.push_back(id);
+                    continue;
+                }
                 let is_budget_spent = budget == 0;
-                if let Err(why) = self.read(now, id, index, &mut budget, inputs) {
+                if let Err(why) = self.read(now, id, Some(index), &mut budget, inputs) {
                     self.close(now, id, &why, inputs);
                 }
                 deferred.extend(self.readable.pop_back_if(|last| is_budget_spent && *last == id));
@@ -93,13 +106,13 @@ impl Clients {
         deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
-    /// Reads from one connection. `batch_index` is its position in the last io_uring batch. An error is the reason to
-    /// close the connection.
+    /// Reads from one connection. `batch_index` is its position in the last io_uring batch, if any. An error is the
+    /// reason to close the connection.
     fn read(
         &mut self,
         now: Time,
         id: ConnectionId,
-        batch_index: usize,
+        batch_index: Option<usize>,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
@@ -149,7 +162,7 @@ impl Clients {
         &mut self,
         now: Time,
         id: ConnectionId,
-        batch_index: usize,
+        batch_index: Option<usize>,
         budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
@@ -177,7 +190,7 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_with_budget(io_batch.received(batch_index), budget, scratch, |bytes| {
+        let result = pipe.read_with_budget(batch_index.and_then(|index| io_batch.received(index)), budget, scratch, |bytes| {
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)
         });

@@ -95,6 +95,10 @@ impl Session {
         self.connection.is_handshaking()
     }
 
+    pub(crate) fn has_received_data(&self) -> bool {
+        self.has_received_data
+    }
+
     fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
     }
