@@ -74,6 +74,9 @@ const POLL_EVENTS_MAX: usize = 256;
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 /// A member that sends no TCP acknowledgement for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum number of steps of TLS handshakes in one turn. If all were made at once, they could take longer than the
+/// timeout of an attempt, and then all would begin again.
+const HANDSHAKES_PER_TURN: usize = 4;
 /// Maximum number of lanes: each holds a session in the cluster.
 const LANES_MAX: usize = 4096;
 
@@ -343,9 +346,17 @@ impl Driver {
         self.wait(limit, result_count(self) > before)?;
         self.record_readiness();
         self.attach_resolved();
+        let mut handshakes_left = HANDSHAKES_PER_TURN;
         for batch in std::mem::take(&mut self.ready_connections).chunks(BATCH_MAX) {
             self.io_batch.receive(batch.iter().map(|key| self.connections.get(*key)?.batch_read_socket()));
             for (slot, key) in batch.iter().enumerate() {
+                let pipe = self.connections.get(*key).map(|connection| connection.stream.pipe());
+                let is_handshake = pipe.is_some_and(|pipe| pipe.is_handshaking() && pipe.is_readable());
+                if is_handshake && handshakes_left == 0 {
+                    self.ready_connections.push(*key);
+                    continue;
+                }
+                handshakes_left -= usize::from(is_handshake);
                 self.poll_connection(*key, slot);
             }
         }

@@ -55,9 +55,11 @@ impl SharedConnection {
     }
 
     /// The socket for a batched read, if data may be available. Returns `None` until the connection is established:
-    /// the socket reports a failed connection attempt only once, and a read would consume that error.
+    /// the socket reports a failed connection attempt only once, and a read would consume that error. A TLS
+    /// handshake may have to wait for a later turn, so it is left out too.
     pub(super) fn batch_read_socket(&self) -> Option<BorrowedFd<'_>> {
-        if self.is_established { self.stream.pipe().batch_read_socket() } else { None }
+        let pipe = self.stream.pipe();
+        if self.is_established && !pipe.is_handshaking() { pipe.batch_read_socket() } else { None }
     }
 
     /// Whether `lane` may be attached, given its group and the address it wants to connect to.
