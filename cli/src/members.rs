@@ -8,7 +8,7 @@ use crate::{
     options::Global,
     shell_commands::{as_user, is_service, machine},
 };
-use iosdb_client::driver::{AskError, WRONG_PORT, ask};
+use iosdb_client::driver::{AskError, TLS_FAILED, WRONG_PORT, ask};
 use iosdb_core::{
     ClusterId, Epoch, NodeId, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
@@ -168,6 +168,12 @@ impl PolledMember {
     /// Whether the endpoint answers, but asking again cannot help.
     pub fn has_permanent_error(&self) -> bool {
         self.answer.as_ref().is_err_and(|error| is_permanent(error))
+    }
+
+    /// The endpoint and the error, if something answers there, but there is no TLS connection to it.
+    pub fn tls_error(&self) -> Option<String> {
+        let error = self.answer.as_ref().err().filter(|error| error.starts_with(TLS_FAILED))?;
+        Some(format!("{}: {error}", self.endpoint))
     }
 
     /// Asks this member for a fresh report.

@@ -71,7 +71,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let data = data(&serve.member, id);
     let (config, log) = (global.config.as_deref(), global.log.as_deref());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
-    new_disk::check_options(serve, &file, &command)?;
+    new_disk::check_options(global, serve, &file, &command)?;
     let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
     Directory::check_owner(&data).map_err(directory_error)?;
     let join_endpoint = match (&serve.join, file.replace) {

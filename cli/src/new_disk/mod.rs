@@ -27,7 +27,7 @@ use iosdb_core::{
     Configuration, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
 };
-use iosdb_net::clock::Clock;
+use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_server::{Directory, ServerConfig, ServerError};
 use silence::{Observation, Silence};
 use std::{
@@ -37,10 +37,28 @@ use std::{
 
 /// The interval at which the members are polled.
 const POLL_INTERVAL: Span = Span::millis(500);
+/// The other members close the link of a disk that they do not admit, so only their logs have the reason.
+const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add that to the file that \
+    `admitted` in [tls] names, at every member";
 
-/// Refuses `--init` with `replace = "auto"`, whether or not the directory is empty now.
-pub fn check_options(serve: &Serve, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<(), CommandError> {
-    if !serve.init || file.replace != Replace::Auto {
+/// With `replace = "auto"`, refuses `--init` and the lack of certificates, whether or not the directory is empty now.
+pub fn check_options(
+    global: &Global,
+    serve: &Serve,
+    file: &ClusterFile,
+    command: &ServeCommand<'_>,
+) -> Result<(), CommandError> {
+    if file.replace != Replace::Auto {
+        return Ok(());
+    }
+    if let Some(clients) = file.tls.for_clients(command.id).filter(|clients| clients.mode == TlsMode::Require)
+        && (global.tls.cacert.is_none() || clients.ca.is_some() && global.tls.cert.is_none())
+    {
+        let why =
+            format!("with replace = \"auto\", a member that has lost its disk asks the others as a client: {ADVICE}");
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    if !serve.init {
         return Ok(());
     }
     let why = format!(
@@ -70,7 +88,7 @@ pub fn await_cluster(
                 // After the old disk has disconnected, the other members refuse a new one for one heartbeat interval.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
-            } else if let Some(why) = members.iter().find_map(tls_error) {
+            } else if let Some(why) = members.iter().find_map(PolledMember::tls_error) {
                 wait_log.log(format!("this member waits, because it cannot ask the others: {why}; {ADVICE}"));
             } else {
                 wait_log.log(format!(
@@ -87,11 +105,6 @@ pub fn await_cluster(
     if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(CommandError::server)? } else { Ok(None) }
 }
 
-fn tls_error(member: &PolledMember) -> Option<String> {
-    let error = member.answer.as_ref().err().filter(|error| error.starts_with(TLS_FAILED))?;
-    Some(format!("{}: {error}", member.endpoint))
-}
-
 /// A disk that has joined the cluster but is not a voter yet.
 pub struct NewDisk {
     global: Global,
@@ -100,6 +113,7 @@ pub struct NewDisk {
     address: String,
     data: PathBuf,
     condition: VoteCondition,
+    has_peer_tls: bool,
 }
 
 /// What a new disk waits for before it becomes a voter.
@@ -129,6 +143,7 @@ impl NewDisk {
             address,
             data: data.to_owned(),
             condition,
+            has_peer_tls: file.tls.peer_certificate.is_some(),
         })
     }
 
@@ -148,6 +163,10 @@ impl NewDisk {
                 Err(_) => continue,
             };
             match own_status.role {
+                Role::Bootstrapping if self.has_peer_tls => {
+                    wait_log.log(NOT_ADMITTED.to_owned());
+                    continue;
+                }
                 Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
                 Role::Learner => {}
                 _ => break,

@@ -13,7 +13,7 @@ use crate::{
     backup::{file, target::Target},
     connection,
     exit::{CommandError, Exit},
-    members::{self, leader_of},
+    members::{self, PolledMember, leader_of},
     options::{Format, Global},
     output::{columns, line, notice},
     serve::{empty_store, write_for_owner},
@@ -56,7 +56,11 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         return Err(CommandError::new(Exit::Usage, message));
     };
     ensure_members_listed(global, &identity)?;
-    if let Some(leader) = leader_of(&members::ask_all(global)?, cluster) {
+    let members = members::ask_all(global)?;
+    if let Some(why) = members.iter().find_map(PolledMember::tls_error) {
+        return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
+    }
+    if let Some(leader) = leader_of(&members, cluster) {
         let message = format!(
             "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
             leader.name()
