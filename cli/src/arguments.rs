@@ -5,6 +5,7 @@ pub mod spellings;
 use crate::{
     backup::arguments::{Backup, Restore},
     bench::arguments::Bench,
+    certificates::Certificates,
     children::InternalCommand,
     claims::arguments::ClaimCommand,
     cluster::Cluster,
@@ -237,6 +238,8 @@ pub enum Command {
     /// Show, check, create or convert a configuration file
     #[command(subcommand)]
     Config(Config),
+    /// Make, renew and revoke certificates for members and clients
+    Tls(Certificates),
     /// Show the contents of a stopped member's data directory
     #[command(before_help = "Examples:\n  ios inspect /var/lib/ios\n  ios inspect ios-data-0 -o json")]
     Inspect {
@@ -277,6 +280,7 @@ impl Command {
         use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. }),
+            Command::Tls(_) => false,
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
             _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),
         }

@@ -3,6 +3,7 @@
 //! Every member is a separate process, so users can kill one and watch the others. All stop when `ios dev` ends.
 
 use crate::{
+    certificates::{self, Authority},
     children::program::own_path,
     config::{ClusterFile, Listen},
     exit::{CommandError, Exit},
@@ -13,6 +14,7 @@ use crate::{
     signals, temp_dir,
 };
 use clap::Args;
+use iosdb_client::Tls;
 use iosdb_core::NodeId;
 use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
 use iosdb_server::{Directory, DirectoryError, Owner};
@@ -46,6 +48,9 @@ pub struct Dev {
     /// Keep the data in this directory. Without it, data is temporary and removed at the end
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
+    /// Make certificates, and require TLS with them at every port
+    #[arg(long)]
+    pub tls: bool,
 }
 
 struct DevCluster {
@@ -57,11 +62,12 @@ struct DevCluster {
     command: String,
     /// The etcd port of each member.
     etcd_ports: Vec<u16>,
+    has_tls: bool,
 }
 
 impl DevCluster {
     fn new(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
-        let (settings, member_count) = match &global.config {
+        let (mut settings, member_count) = match &global.config {
             Some(path) => ClusterFile::without_members(path)?,
             None => (String::new(), 3),
         };
@@ -86,7 +92,11 @@ impl DevCluster {
             let config = std::path::absolute(config).unwrap_or(config.clone());
             command += &format!(" --config {}", quoted(&config.display().to_string()));
         }
-        Ok(Self { nodes, base_port: dev.base_port, settings, command, etcd_ports: Vec::new() })
+        if dev.tls {
+            command += " --tls";
+            settings += &certificates::tls_table(Path::new(certificates::DIRECTORY));
+        }
+        Ok(Self { nodes, base_port: dev.base_port, settings, command, etcd_ports: Vec::new(), has_tls: dev.tls })
     }
 
     /// All ports that the members use if `base` is the first client port.
@@ -177,11 +187,27 @@ fn run_cluster(
 ) -> Result<Exit, CommandError> {
     let config = members.local_cluster.config();
     write_config(cluster, &config)?;
+    let client_files = cluster.has_tls.then(|| make_certificates(&config)).transpose()?;
     for id in 0..cluster.nodes {
         members.start(global, (Ipv4Addr::LOCALHOST, cluster.base_port + u16::from(id)).into())?;
     }
-    announce(cluster, members, &config)?;
+    if let Some([ca, certificate, key]) = &client_files {
+        let tls = Tls::with_certificate(ca, certificate, key);
+        members.local_cluster.set_tls(Some(&tls.map_err(|error| CommandError::system("use a certificate", error))?));
+    }
+    announce(cluster, members, &config, client_files.as_ref())?;
     supervise(members, stop)
+}
+
+/// Makes new certificates for the members in `config`, with the authorities of an earlier run if there are any. Returns
+/// the files for a client.
+fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
+    let directory = config.with_file_name(certificates::DIRECTORY);
+    let authority = if directory.exists() { Authority::open(&directory) } else { Authority::create(&directory) }?;
+    for member in &ClusterFile::load(config)?.members {
+        authority.issue_member(member, &[], certificates::DAYS)?;
+    }
+    authority.issue_user(certificates::FIRST_USER, certificates::DAYS)
 }
 
 /// Writes `ios.toml`. If the file exists, it must describe the same cluster as `cluster`, which is then resumed.
@@ -319,7 +345,12 @@ impl DevMembers {
     }
 }
 
-fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result<(), CommandError> {
+fn announce(
+    cluster: &DevCluster,
+    members: &DevMembers,
+    config: &Path,
+    client_files: Option<&[PathBuf; 3]>,
+) -> Result<(), CommandError> {
     line(format_args!(
         "cluster of {} in {}; press Ctrl-C to stop it",
         cluster.nodes,
@@ -342,6 +373,9 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
     }
     line("to restart a member after killing it, run in another terminal:")?;
     members.restart_commands.iter().try_for_each(|command| line(format_args!("  {command}")))?;
+    if let Some(files) = client_files {
+        line(format_args!("first, for every command of ios:  {}", certificates::export_command(files)))?;
+    }
     let config = quoted(&config.display().to_string());
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
@@ -351,8 +385,15 @@ fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result
     {
         line(format_args!("ports from {first_port} on are in use, so etcd clients need other ports:"))?;
     }
-    line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}"))?;
-    line(format_args!("health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
+    let with_files = |names: [&str; 3]| -> String {
+        let paths = client_files.into_iter().flatten().map(|path| quoted(&path.display().to_string()));
+        names.into_iter().zip(paths).map(|(name, path)| format!(" {name}{path}")).collect()
+    };
+    let variables = with_files(["ETCDCTL_CACERT=", "ETCDCTL_CERT=", "ETCDCTL_KEY="]);
+    line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
+    let (options, scheme) =
+        (with_files(["--cacert ", "--cert ", "--key "]), if cluster.has_tls { "https" } else { "http" });
+    line(format_args!("health over HTTP:  curl{options} '{scheme}://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
 }
 
 fn etcd_endpoints(cluster: &DevCluster) -> String {
@@ -388,7 +429,7 @@ mod tests {
         let path = folder.path().join("ios.toml");
         let dev = |nodes: u8| {
             let (settings, command, etcd_ports) = (String::new(), String::new(), (7000..).take(nodes.into()).collect());
-            DevCluster { nodes, base_port: 9000, settings, command, etcd_ports }
+            DevCluster { nodes, base_port: 9000, settings, command, etcd_ports, has_tls: false }
         };
         write_config(&dev(2), &path).unwrap();
         let text = fs::read_to_string(&path).unwrap();

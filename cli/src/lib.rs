@@ -32,6 +32,7 @@ mod quorum;
 mod inspect;
 pub mod connection;
 mod client_tls;
+mod certificates;
 mod config;
 pub mod exit;
 pub mod output;
@@ -103,6 +104,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
         Command::Quorum(arguments) => quorum::run(&global, &arguments),
         Command::Config(config) => config::command::run(&global, &config),
+        Command::Tls(arguments) => certificates::run(&global, &arguments),
         Command::Inspect { data } => inspect::inspect(&global, &data),
         Command::Fsck { data } => inspect::fsck(&global, &data),
         Command::Completion { shell } => {
@@ -133,7 +135,7 @@ fn start_tls(global: &mut Global, command: &mut Option<Command>) -> Result<(), C
         Some(Command::Bench(_)) if bench::local::is_needed(global) => return Ok(()),
         // These connect to no cluster, so variables that name missing files must not stop them.
         Some(Command::Dev(_) | Command::Init(_) | Command::Config(_) | Command::Internal(_)) => return Ok(()),
-        Some(Command::Completion { .. } | Command::Version) => return Ok(()),
+        Some(Command::Tls(_) | Command::Completion { .. } | Command::Version) => return Ok(()),
         _ => None,
     };
     global.tls.strip_schemes(global.endpoints.iter_mut().chain(join))?;

@@ -190,10 +190,11 @@ impl Clients {
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_with_budget(batch_index.and_then(|index| io_batch.received(index)), budget, scratch, |bytes| {
-            *active_at = if is_progress { now } else { *active_at };
-            deliver(protocol, caller, gateway, bytes)
-        });
+        let result =
+            pipe.read_with_budget(batch_index.and_then(|index| io_batch.received(index)), budget, scratch, |bytes| {
+                *active_at = if is_progress { now } else { *active_at };
+                deliver(protocol, caller, gateway, bytes)
+            });
         if let Some(first_bytes) = connection.detect_protocol()? {
             if connection.pipe.tls().is_none() && connection.listener_scope != Scope::Monitoring {
                 self.plaintext_connections.inc();

@@ -1,0 +1,248 @@
+//! A directory with two certificate authorities, and everything that they have issued.
+//!
+//! ```text
+//! authority/   ca.key, peer-ca.key, and the lists of issued and of revoked certificates. No member needs it
+//! trust/       ca.crt, peer-ca.crt, revoked.crl, admitted. Every member needs it; clients need ca.crt
+//! n0/ ...      member.crt, member.key, peer.crt, peer.key. Only that member needs it
+//! users/       NAME.crt, NAME.key
+//! ```
+//! No certificate serves two purposes. A member's certificate for clients is only good for a server, and that for
+//! peers comes from the other authority. So a removed member is not a client, and a client is not a member.
+
+use crate::{
+    config::MemberConfig,
+    exit::{CommandError, Exit},
+};
+use iosdb_core::message::is_wildcard;
+use iosdb_net::{clock::unix_seconds, names::host_of, random};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
+    IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
+};
+use std::{
+    collections::BTreeSet,
+    fs::{self, DirBuilder, File},
+    io::Write,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The names of the authorities: one for clients and the ports that they use, one for the links between members.
+const CLIENT_CA: &str = "ca";
+const PEER_CA: &str = "peer-ca";
+/// Each has a line `SERIAL AUTHORITY NAME` for each certificate.
+const ISSUED: &str = "authority/issued";
+const REVOKED: &str = "authority/revoked";
+/// The lifetime of an authority, and so the longest that makes sense for a certificate.
+pub const DAYS_MAX: u32 = 3650;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// A certificate is valid from this long before it is made, for machines whose clock is behind.
+const BACKDATING: Duration = Duration::from_secs(3600);
+
+/// The table `[tls]` for the files in `directory`.
+pub fn tls_table(directory: &Path) -> String {
+    let files = [
+        ("certificate", "n{id}/member.crt"),
+        ("key", "n{id}/member.key"),
+        ("client_ca", "trust/ca.crt"),
+        ("peer_certificate", "n{id}/peer.crt"),
+        ("peer_key", "n{id}/peer.key"),
+        ("peer_ca", "trust/peer-ca.crt"),
+        ("admitted", "trust/admitted"),
+        ("revoked", "trust/revoked.crl"),
+    ];
+    let line = |(key, file)| format!("{key} = {}\n", toml::Value::from(directory.join(file).display().to_string()));
+    format!("\n[tls]\n{}", files.map(line).concat())
+}
+
+pub struct Authority {
+    directory: PathBuf,
+    /// The lock on the directory, so that two commands do not lose each other's entries in the lists.
+    _lock: File,
+}
+
+impl Authority {
+    /// Makes new authorities in `directory`, which must not exist yet.
+    pub fn create(directory: &Path) -> Result<Self, CommandError> {
+        if directory.exists() {
+            let why = format!(
+                "{} exists already. `ios tls renew` makes new certificates with its authorities; for new authorities, \
+                 choose another --dir",
+                directory.display()
+            );
+            return Err(CommandError::new(Exit::Usage, why));
+        }
+        let private = directory.join("authority");
+        let made = fs::create_dir_all(directory).and_then(|()| DirBuilder::new().mode(0o700).create(&private));
+        made.map_err(|error| CommandError::system(&format!("make {}", private.display()), error))?;
+        let authority = Self::open(directory)?;
+        for ca in [CLIENT_CA, PEER_CA] {
+            let key = new_key()?;
+            authority.write(&format!("authority/{ca}.key"), &key.serialize_pem())?;
+            authority
+                .write(&format!("trust/{ca}.crt"), &ca_params(ca, &key).self_signed(&key).map_err(failed)?.pem())?;
+        }
+        authority.write("trust/admitted", "# Hosts that may join as new members, one on each line.\n")?;
+        authority.write(ISSUED, "")?;
+        authority.write_revoked("")?;
+        Ok(authority)
+    }
+
+    pub fn open(directory: &Path) -> Result<Self, CommandError> {
+        let private = directory.join("authority");
+        let lock = File::open(&private).and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
+            let advice = "Pass the directory that `ios tls init` has made with --dir";
+            CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {advice}", private.display()))
+        })?;
+        Ok(Self { directory: directory.to_owned(), _lock: lock })
+    }
+
+    /// Makes both certificates of a member. That for clients also covers `more_hosts` and the member's own machine.
+    pub fn issue_member(&self, member: &MemberConfig, more_hosts: &[String], days: u32) -> Result<(), CommandError> {
+        let name = member.id.to_string();
+        let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
+        let hosts = addresses.filter(|address| !is_wildcard(address)).map(|address| host_of(address));
+        let hosts = hosts.chain(more_hosts.iter().map(String::as_str)).chain(["localhost", "127.0.0.1", "::1"]);
+        self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, hosts.collect(), &[ServerAuth], days)?, &name)?;
+        let for_peers = params(&name, [host_of(&member.peer)].into(), &[ServerAuth, ClientAuth], days)?;
+        self.issue(&format!("{name}/peer"), PEER_CA, for_peers, &name)
+    }
+
+    /// Makes the certificate of a client. Returns the paths of the CA's certificate, the new one, and its key.
+    pub fn issue_user(&self, user: &str, days: u32) -> Result<[PathBuf; 3], CommandError> {
+        let stem = format!("users/{user}");
+        self.issue(&stem, CLIENT_CA, params(user, BTreeSet::new(), &[ClientAuth], days)?, user)?;
+        Ok([format!("trust/{CLIENT_CA}.crt"), format!("{stem}.crt"), format!("{stem}.key")]
+            .map(|it| self.directory.join(it)))
+    }
+
+    /// Writes `STEM.crt` and `STEM.key`. The list of issued certificates comes first, so that each can be revoked.
+    fn issue(&self, stem: &str, ca: &str, mut params: CertificateParams, name: &str) -> Result<(), CommandError> {
+        let serial = random().map_err(|error| CommandError::system("generate a random number", error))? >> 1;
+        params.serial_number = Some(serial_number(serial));
+        let key = new_key()?;
+        let certificate = params.signed_by(&key, &self.issuer(ca)?).map_err(failed)?;
+        self.write(ISSUED, &format!("{}{serial:032x} {ca} {name}\n", self.read(ISSUED)?))?;
+        self.write(&format!("{stem}.key"), &key.serialize_pem())?;
+        self.write(&format!("{stem}.crt"), &certificate.pem())
+    }
+
+    /// Revokes all certificates that were issued for a user or a member so far. Returns their number.
+    pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
+        let (issued, revoked) = (self.read(ISSUED)?, self.read(REVOKED)?);
+        let own: Vec<&str> = issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
+        if own.is_empty() {
+            let why = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
+            return Err(CommandError::new(Exit::Usage, why));
+        }
+        let all: BTreeSet<&str> = revoked.lines().chain(own.iter().copied()).collect();
+        self.write_revoked(&all.into_iter().flat_map(|line| [line, "\n"]).collect::<String>())?;
+        Ok(own.len())
+    }
+
+    /// Writes the list of revoked certificates, and a signed revocation list for each authority.
+    fn write_revoked(&self, lines: &str) -> Result<(), CommandError> {
+        let (now, mut lists) = (date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()), String::new());
+        for ca in [CLIENT_CA, PEER_CA] {
+            let mut revoked_certs = Vec::new();
+            for line in lines.lines().filter(|line| line.split(' ').nth(1) == Some(ca)) {
+                let serial = u128::from_str_radix(line.split(' ').next().unwrap_or_default(), 16);
+                let serial = serial.map_err(|error| CommandError::system(&format!("read the entry {line}"), error))?;
+                let (serial_number, reason_code, invalidity_date) = (serial_number(serial), None, None);
+                revoked_certs.push(RevokedCertParams {
+                    serial_number,
+                    revocation_time: now,
+                    reason_code,
+                    invalidity_date,
+                });
+            }
+            let list = CertificateRevocationListParams {
+                this_update: now - BACKDATING,
+                next_update: now + DAY * DAYS_MAX,
+                crl_number: (lines.lines().count() as u64 + 1).into(),
+                issuing_distribution_point: None,
+                revoked_certs,
+                key_identifier_method: KeyIdMethod::Sha256,
+            };
+            lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(failed)?;
+        }
+        self.write(REVOKED, lines)?;
+        self.write("trust/revoked.crl", &lists)
+    }
+
+    fn issuer(&self, ca: &str) -> Result<Issuer<'static, KeyPair>, CommandError> {
+        let name = format!("authority/{ca}.key");
+        let key = KeyPair::from_pem(&self.read(&name)?);
+        let key =
+            key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))?;
+        Ok(Issuer::new(ca_params(ca, &key), key))
+    }
+
+    fn read(&self, name: &str) -> Result<String, CommandError> {
+        let path = self.directory.join(name);
+        fs::read_to_string(&path).map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
+    }
+
+    /// Replaces a file in one step, because a member may be reading it. Only the owner can read a key.
+    fn write(&self, name: &str, text: &str) -> Result<(), CommandError> {
+        let (path, new) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
+        let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
+        let write = || {
+            fs::create_dir_all(path.parent().unwrap_or(&self.directory))?;
+            let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&new, &path)
+        };
+        write().map_err(|error| CommandError::system(&format!("write {}", path.display()), error))
+    }
+}
+
+fn failed(error: rcgen::Error) -> CommandError {
+    CommandError::system("make a certificate", error)
+}
+
+/// A key on the curve P-256. A handshake with one on P-384 takes many times as long.
+fn new_key() -> Result<KeyPair, CommandError> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+}
+
+fn serial_number(serial: u128) -> SerialNumber {
+    SerialNumber::from_slice(&serial.to_be_bytes())
+}
+
+/// A certificate for `name` that is valid from now on.
+fn named(name: &str, days: u32) -> CertificateParams {
+    let (mut params, now) =
+        (CertificateParams::default(), date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()));
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (now - BACKDATING, now + DAY * days);
+    params
+}
+
+/// The name of an authority derives from its key. So the key is enough to issue with, and an old and a new authority
+/// can be told apart in one file.
+fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
+    let suffix: String = key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let mut params = named(&format!("Ios {ca} {suffix}"), DAYS_MAX);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn params(
+    name: &str,
+    hosts: BTreeSet<&str>,
+    usages: &[ExtendedKeyUsagePurpose],
+    days: u32,
+) -> Result<CertificateParams, CommandError> {
+    let mut params = named(name, days);
+    let hosts = Vec::from_iter(hosts.into_iter().map(str::to_owned));
+    params.subject_alt_names = CertificateParams::new(hosts).map_err(failed)?.subject_alt_names;
+    (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
+    (params.key_usages, params.extended_key_usages) = (vec![KeyUsagePurpose::DigitalSignature], usages.to_vec());
+    Ok(params)
+}

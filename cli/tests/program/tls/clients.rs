@@ -1,0 +1,134 @@
+//! TLS at the addresses for clients: who is served, for how long, and what the others are told.
+
+use super::{Protocol, assert_ends, frame, is_served_in_plain, mint, relay, run, secure, served, start_secure};
+use crate::fixture::{
+    Cluster,
+    certificates::write_certificates,
+    code_and_text, connect, eventually,
+    http::{ask, get},
+    unique_loopback_address,
+};
+use iosdb_core::message::{Body, ClientRequest};
+use rcgen::date_time_ymd;
+use std::{
+    io::{Read, Write},
+    net::SocketAddr,
+    time::{Duration, SystemTime},
+};
+
+fn native() -> Protocol {
+    Protocol("ios", frame(&ClientRequest::new(0, Body::Members)))
+}
+
+#[test]
+fn every_address_serves_every_protocol_only_with_a_good_certificate() {
+    let mut cluster = Cluster::prepare(1, "");
+    secure(&mut cluster);
+    run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls init --dir tls/other");
+    mint(&cluster, "ca", "good", 0, |_| ());
+    mint(&cluster, "ca", "expired", 0, |params| params.not_after = date_time_ymd(2020, 1, 1));
+    cluster.start_member(0);
+    cluster.leader();
+    let protocols = [
+        native(),
+        Protocol("http/1.1", b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec()),
+        Protocol("h2", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec()),
+    ];
+    for address in [cluster.client_address(0), cluster.http_address(0), cluster.etcd_address(0)] {
+        for protocol in &protocols {
+            let is_served = |files| served(&cluster, address, protocol, files).is_some();
+            assert!(is_served(Some("good")) && is_served(Some("users/root")), "{address} {}", protocol.0);
+            assert!(!is_served(None) && !is_served_in_plain(address, protocol), "{address} {}", protocol.0);
+            for bad in ["other/users/root", "expired", "users/gone", "n0/member", "n0/peer"] {
+                assert!(!is_served(Some(bad)), "{address} {} {bad}", protocol.0);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
+    // Workers and the node's own thread must behave alike.
+    for threads in [0, 2] {
+        let cluster = start_secure(1, &format!("[node]\nthreads = {threads}\n"));
+        run(&cluster, "ios tls issue billing");
+        mint(&cluster, "ca", "brief", 0, |it| it.not_after = (SystemTime::now() + Duration::from_secs(3)).into());
+        let open = |files| served(&cluster, cluster.client_address(0), &native(), Some(files));
+        let [brief, billing, mut root] = ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
+        assert_ends(brief, "an expired certificate");
+        // The list arrives as in a volume of Kubernetes: a symbolic link is swapped.
+        run(&cluster, "cd tls; mv trust old; ln -s old trust; cp -r old new; mkdir next; ln -s ../authority next/");
+        run(&cluster, "cd tls; ln -s ../new next/trust; ios tls revoke billing --dir next; ln -s new t; mv -T t trust");
+        assert_ends(billing, "a revoked certificate");
+        assert!(open("users/billing").is_none());
+        // The response to the first request is still partly unread, and has the length of the second.
+        let first = root.read(&mut [0; 4096]).unwrap();
+        root.write_all(&native().1).and_then(|()| root.read_exact(&mut vec![0; first + 1])).unwrap();
+    }
+}
+
+#[test]
+fn plain_clients_are_served_and_counted_until_tls_is_required() {
+    for (mode, scheme) in [("accept", "http"), ("prefer", "https")] {
+        let mut cluster = Cluster::prepare(1, "");
+        secure(&mut cluster);
+        cluster.start_member_with_setup(0, &format!("export IOS_TLS_CLIENTS={mode}"));
+        let address = cluster.client_address(cluster.leader());
+        assert!(is_served_in_plain(address, &native()) && served(&cluster, address, &native(), None).is_none());
+        assert!(get(address, "/metrics").1.contains("\nios_client_plaintext_connections_total 2\n"));
+        let members = ask(address, "POST /v3/cluster/member/list", "", b"{}").2;
+        assert!(String::from_utf8(members).unwrap().contains(&format!("{scheme}://{}", cluster.etcd_address(0))));
+    }
+}
+
+#[test]
+fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
+    let mut cluster = Cluster::prepare(1, "");
+    write_certificates(cluster.root.path(), vec![cluster.addresses[0].to_string()]);
+    let root = cluster.root.path().display();
+    let metrics = SocketAddr::from((cluster.addresses[0], 7500));
+    let setup = format!("export IOS_TLS_CERTIFICATE={root}/cert IOS_TLS_KEY={root}/key IOS_METRICS={metrics}");
+    cluster.use_tls(["ca", "cert", "key"]);
+    cluster.start_member_with_setup(0, &setup);
+    cluster.leader();
+    drop(connect(cluster.etcd_address(0)));
+    for _ in 0..100 {
+        connect(cluster.etcd_address(0)).write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
+    }
+    eventually("all failed handshakes are counted, but not the connection that sent nothing", || {
+        get(metrics, "/metrics").1.contains("\nios_tls_handshake_failures_total 100\n")
+    });
+    eventually("the cause is logged", || cluster.log(0).contains("the client does not speak TLS"));
+    assert!(cluster.log(0).matches("a TLS handshake has failed").count() < 20);
+}
+
+#[test]
+fn commands_verify_the_member_and_say_what_is_missing() {
+    let mut cluster = Cluster::prepare(1, "");
+    write_certificates(cluster.root.path(), vec![cluster.addresses[0].to_string()]);
+    let root = cluster.root.path().display().to_string();
+    let files = format!("CERTIFICATE={root}/cert IOS_TLS_KEY={root}/key IOS_TLS_CLIENT_CA={root}/ca");
+    cluster.use_tls(["ca", "cert", "key"]);
+    cluster.start_member_with_setup(0, &format!("export IOS_TLS_{files}"));
+    run(&cluster, "ios tls init --dir stranger");
+    let without_tls = Cluster::start(1, "");
+    // The certificate is not valid for the host of this address.
+    let other_name = SocketAddr::from((unique_loopback_address(), 7200));
+    let _capture = relay(other_name, cluster.client_address(0));
+    let (endpoint, plain) =
+        (cluster.client_address(cluster.leader()), without_tls.client_address(without_tls.leader()));
+    for (options, expected) in [
+        (format!("https://{endpoint} --cacert ca --cert cert --cert-key key"), (3, "")),
+        (format!("https://{endpoint}"), (2, "needs --cacert")),
+        (format!("{endpoint}"), (6, "it speaks only TLS")),
+        (format!("{endpoint} --cacert ca"), (6, "it requires a certificate of the client")),
+        (format!("{endpoint} --cacert stranger/trust/ca.crt"), (6, "is not in this client's CA file")),
+        (format!("{other_name} --cacert ca --cert cert --cert-key key"), (6, "not valid for name")),
+        (format!("{plain} --cacert ca"), (6, "it does not speak TLS")),
+    ] {
+        let mut get = without_tls.command(&["get", "a", "--timeout", "15s"]);
+        get.arg("--endpoints");
+        let (code, text) = code_and_text(get.args(options.split(' ')).current_dir(&root));
+        assert!(code == expected.0 && text.contains(expected.1), "{options}: {code}: {text}");
+    }
+}

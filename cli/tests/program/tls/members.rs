@@ -1,0 +1,137 @@
+//! TLS between members: who may be a member, join as one, and stay one.
+
+use super::{Protocol, assert_ends, frame, is_served_in_plain, mint, peer, run, secure, served, start_secure};
+use crate::fixture::{
+    Cluster, TIMEOUT, code_and_text, connect, eventually,
+    members::{listed, voters},
+};
+use iosdb_core::message::{Body, ClientRequest};
+use rcgen::date_time_ymd;
+use std::{
+    fs,
+    io::Write,
+    time::{Duration, Instant, SystemTime},
+};
+
+#[test]
+fn only_a_good_certificate_for_the_host_of_a_member_makes_a_link() {
+    let mut cluster = start_secure(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(2);
+    run(&cluster, "ios tls init --config ios.toml --dir tls/other");
+    mint(&cluster, "peer-ca", "good", 2, |_| ());
+    mint(&cluster, "peer-ca", "expired", 2, |params| params.not_after = date_time_ymd(2020, 1, 1));
+    mint(&cluster, "ca", "client-with-the-host", 2, |_| ());
+    let address = cluster.peer_address(0);
+    let link = |id, files| served(&cluster, address, &peer(id), files);
+    assert!(link(2, Some("good")).is_some() && link(2, Some("n2/peer")).is_some());
+    assert!(link(2, None).is_none() && !is_served_in_plain(address, &peer(2)));
+    for bad in ["other/n2/peer", "n1/peer", "expired", "users/root", "n2/member", "client-with-the-host"] {
+        assert!(link(2, Some(bad)).is_none(), "{bad}");
+    }
+    assert!(link(7, Some("n2/peer")).is_none(), "a member is no learner with another id");
+    let request = frame(&ClientRequest::new(0, Body::Members));
+    assert!(!is_served_in_plain(address, &Protocol("ios", request)));
+    let (code, text) = code_and_text(&mut cluster.command(&["get", "a", "--endpoints", &address.to_string()]));
+    assert!(code == 6 && text.contains("no TLS connection"), "{text}");
+
+    mint(&cluster, "peer-ca", "brief", 2, |it| it.not_after = (SystemTime::now() + Duration::from_secs(3)).into());
+    for (files, change) in [("brief", ":"), ("n2/peer", "ios tls revoke n2")] {
+        let (mut stream, started) = (link(2, Some(files)).unwrap(), Instant::now());
+        run(&cluster, change);
+        // The member repeats its Hello, so the link is never silent.
+        while std::io::Read::read(&mut stream, &mut [0; 4096]).is_ok_and(|length| length > 0) {
+            assert!(started.elapsed() < TIMEOUT, "the link with {files} is still up");
+        }
+        assert!(link(2, Some(files)).is_none(), "{files}");
+    }
+}
+
+#[test]
+fn a_member_refuses_the_wrong_host_at_the_address_that_it_dials() {
+    let mut cluster = Cluster::prepare(2, "");
+    secure(&mut cluster);
+    // n0 has the certificate of n1, and cannot connect to n1, so only the check of the dialing side counts.
+    run(&cluster, "cp tls/n1/peer.* tls/n0/");
+    cluster.start_member(0);
+    cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
+    let refusal = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
+    eventually("n1 refuses n0", || cluster.log(1).contains(&refusal));
+    assert!(cluster.status(1).is_some_and(|status| status.cluster.is_none()));
+}
+
+#[test]
+fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refused() {
+    let mut cluster = start_secure(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let new = cluster.add_machine();
+    run(&cluster, "ios tls renew 3 --config ios.toml");
+    cluster.start_new_disk(new, &[]);
+    eventually("it is refused", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
+    eventually("it says why it waits", || cluster.log(new).contains("the file that `admitted` in [tls] names"));
+    assert!(
+        cluster.status(new).is_some_and(|status| status.applied.0 == 0) && listed(&cluster, &["learner"]).is_empty()
+    );
+    run(&cluster, &format!("echo {} >> tls/trust/admitted", cluster.addresses[3]));
+    eventually("it joins", || listed(&cluster, &["learner"]) == [new]);
+    cluster.ios(&["member", "add", "3"]);
+    run(&cluster, ": > tls/trust/admitted");
+
+    cluster.ios(&["member", "remove", "2"]);
+    assert_eq!(cluster.wait(2), Some(0), "it learns of its removal");
+    let is_refused =
+        |cluster: &Cluster, id| served(cluster, cluster.peer_address(id), &peer(2), Some("n2/peer")).is_none();
+    eventually("the removed member is refused", || [0, 1, 3].into_iter().all(|id| is_refused(&cluster, id)));
+
+    // The file still lists n2, and a restart must not bring it back.
+    cluster.kill(0);
+    cluster.start_member(0);
+    cluster.ios(&["health", "--wait"]);
+    eventually("it is refused after a restart", || is_refused(&cluster, 0));
+
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.start_new_disk(1, &["--replace"]);
+    eventually("the new disk votes", || cluster.log(1).contains("replaces disk"));
+    assert_eq!((voters(&cluster), cluster.ios(&["get", "a"])), (vec![0, 1, 3], "1\n".to_owned()));
+}
+
+#[test]
+fn one_authority_for_members_and_clients_needs_the_names_of_the_members() {
+    let mut cluster = Cluster::prepare(2, "");
+    secure(&mut cluster);
+    for (name, id) in [("m0", 0), ("m1", 1), ("client", 1)] {
+        mint(&cluster, "ca", name, id, |_| ());
+    }
+    run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
+    cluster.start_member(0);
+    assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("peer_names = ["));
+    cluster.edit_config(|text| text + "peer_names = ['m0', 'm1']\n");
+    cluster.start_member(0);
+    let is_served = |files| served(&cluster, cluster.peer_address(0), &peer(1), Some(files)).is_some();
+    assert!(is_served("m1") && !is_served("client"));
+}
+
+#[test]
+fn automatic_replacement_needs_a_certificate_for_asking_the_others() {
+    let mut cluster = Cluster::prepare(1, "[node]\nreplace = 'auto'\n");
+    secure(&mut cluster);
+    cluster.start_member_with_setup(0, "unset IOS_CERT IOS_CERT_KEY");
+    assert!(cluster.wait(0) == Some(2) && cluster.log(0).contains("asks the others as a client"));
+}
+
+#[test]
+fn handshakes_that_never_end_are_closed_and_keep_nobody_out() {
+    let mut cluster = start_secure(2, "");
+    cluster.kill(1);
+    let begin = |address| {
+        let mut socket = connect(address);
+        socket.write_all(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").unwrap();
+        socket
+    };
+    let sockets = [cluster.peer_address(0), cluster.client_address(0)].repeat(150).into_iter().map(begin);
+    let sockets: Vec<_> = sockets.collect();
+    cluster.start_member(1);
+    cluster.ios(&["put", "a", "1"]);
+    sockets.into_iter().for_each(|socket| assert_ends(socket, "a handshake that has stalled"));
+}

@@ -1,0 +1,142 @@
+//! TLS at every port, with the certificates that `ios tls` makes. `cli/compat/tls.rs` tests those made by `openssl`.
+
+mod clients;
+mod members;
+mod whole_cluster;
+
+use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
+use iosdb_core::{
+    DiskNonce, Incarnation, NodeId,
+    message::{Hello, PeerMessage},
+    wire::{Encoder, Framed},
+};
+use iosdb_net::tls::{client_config, connect as handshake};
+use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
+use rustls::{ClientConnection, StreamOwned};
+use std::{
+    fs,
+    io::{ErrorKind, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    process::Command,
+    sync::{Arc, Mutex},
+    thread,
+};
+
+const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
+
+/// Runs shell commands in the directory of a cluster. They can call `ios`.
+fn run(cluster: &Cluster, script: &str) {
+    let mut shell = Command::new("sh");
+    clean(&mut shell);
+    shell.args(["-ec", &format!("ios() {{ '{IOS}' \"$@\"; }}\n{script}")]).current_dir(cluster.root.path());
+    assert_success(&shell.output().unwrap());
+}
+
+/// Makes certificates for a cluster that has not started yet, and requires them at every port.
+fn secure(cluster: &mut Cluster) {
+    run(cluster, "ios tls init --config ios.toml >> ios.toml");
+    cluster.use_tls(ROOT_FILES);
+}
+
+fn start_secure(members: u8, settings: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(members, settings);
+    secure(&mut cluster);
+    (0..members).for_each(|id| cluster.start_member(id));
+    cluster.leader();
+    cluster
+}
+
+/// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The authority `ca` there issues the certificate, for the
+/// host of member `id` and for any use. `change` modifies it first.
+fn mint(cluster: &Cluster, ca: &str, name: &str, id: usize, change: impl FnOnce(&mut CertificateParams)) {
+    let directory = cluster.root.path().join("tls");
+    let ca_key =
+        KeyPair::from_pem(&fs::read_to_string(directory.join(format!("authority/{ca}.key"))).unwrap()).unwrap();
+    let suffix: String = ca_key.public_key_raw().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
+    let named = |name: String| {
+        let mut params = CertificateParams::new([cluster.addresses[id].to_string()]).unwrap();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params
+    };
+    let (issuer, key) = (Issuer::new(named(format!("Ios {ca} {suffix}")), ca_key), KeyPair::generate().unwrap());
+    let mut params = named(name.to_owned());
+    change(&mut params);
+    fs::write(directory.join(format!("{name}.crt")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    fs::write(directory.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+}
+
+fn frame(message: &impl Framed) -> Vec<u8> {
+    Encoder::default().encode(message).unwrap().concat()
+}
+
+/// A protocol's name in the handshake, and a first message to which a member responds.
+struct Protocol(&'static str, Vec<u8>);
+
+/// The protocol between members, for a peer that claims this id.
+fn peer(id: u8) -> Protocol {
+    let hello = Hello {
+        levels: (1, 1),
+        node: NodeId(id),
+        nonce: DiskNonce(1),
+        incarnation: Incarnation(1),
+        bootstrapped: None,
+        complete: false,
+        genesis: 0,
+        answer: true,
+    };
+    Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
+}
+
+type TlsStream = StreamOwned<ClientConnection, TcpStream>;
+
+/// Sends the first message of a protocol over TLS. Returns the connection if the member responds. `files` is the path
+/// of a certificate and its key in the directory `tls`, without the extension.
+fn served(cluster: &Cluster, address: SocketAddr, protocol: &Protocol, files: Option<&str>) -> Option<TlsStream> {
+    let path = |name: String| cluster.root.path().join("tls").join(name);
+    let ca = path(format!("trust/{}.crt", if protocol.0 == "ios-peer" { "peer-ca" } else { "ca" }));
+    let own = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
+    let config = client_config(&ca, own.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
+    let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), connect(address));
+    let answer = stream.write_all(&protocol.1).and_then(|()| stream.read_exact(&mut [0]));
+    assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "neither served nor closed");
+    answer.ok().map(|()| stream)
+}
+
+/// Like [`served`], without TLS. An alert is no response.
+fn is_served_in_plain(address: SocketAddr, protocol: &Protocol) -> bool {
+    let (mut socket, mut first) = (connect(address), [0]);
+    socket.write_all(&protocol.1).and_then(|()| socket.read_exact(&mut first)).is_ok() && first != [0x15]
+}
+
+/// Reads until the member closes the connection. Panics if it stays open and silent.
+fn assert_ends(mut stream: impl Read, what: &str) {
+    let end = std::io::copy(&mut stream, &mut std::io::sink());
+    assert!(!end.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "still open: {what}");
+}
+
+/// Forwards all connections from one address to another, until the process ends. Returns the bytes that have passed,
+/// for each direction of each connection.
+fn relay(from: SocketAddr, to: SocketAddr) -> Arc<Mutex<Vec<Vec<u8>>>> {
+    let (listener, capture) = (TcpListener::bind(from).unwrap(), Arc::new(Mutex::new(Vec::<Vec<u8>>::new())));
+    let copy = |capture: Arc<Mutex<Vec<Vec<u8>>>>, mut source: TcpStream, mut sink: TcpStream| {
+        let index = capture.lock().map(|mut all| (all.len(), all.push(Vec::new()))).unwrap().0;
+        let mut bytes = [0; 1 << 14];
+        while let Ok(length @ 1..) = source.read(&mut bytes) {
+            capture.lock().unwrap()[index].extend_from_slice(&bytes[..length]);
+            let _ = sink.write_all(&bytes[..length]);
+        }
+        let _ = sink.shutdown(Shutdown::Both);
+    };
+    let shared = capture.clone();
+    thread::spawn(move || {
+        for near in listener.incoming().flatten() {
+            let Ok(far) = TcpStream::connect(to) else { continue };
+            for (source, sink) in [(near.try_clone().unwrap(), far.try_clone().unwrap()), (far, near)] {
+                let capture = shared.clone();
+                thread::spawn(move || copy(capture, source, sink));
+            }
+        }
+    });
+    capture
+}

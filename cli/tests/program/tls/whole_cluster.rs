@@ -1,0 +1,197 @@
+//! A whole cluster with TLS: all commands and clients, what the network sees, and changes under load.
+
+use super::{ROOT_FILES, relay, run, secure, start_secure};
+use crate::fixture::{Cluster, TIMEOUT, assert_success, code_and_text, dev::Dev, eventually};
+use iosdb_client::{
+    ClientOptions, Store, Tls, asynchronous,
+    driver::{Driver, DriverOptions},
+};
+use iosdb_core::client::{ExecutionMode, Outcome};
+use iosdb_store::Operation;
+use rustix::process::Signal;
+use std::{
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+#[test]
+fn commands_and_rust_clients_keep_tls_on_their_way_from_a_follower_to_the_leader() {
+    let mut cluster = start_secure(3, "");
+    let follower = format!("https://{}", cluster.client_address((cluster.leader() + 1) % 3));
+    let store = Store::with_tls([&follower], TIMEOUT, ClientOptions::default(), cluster.tls()).unwrap();
+    store.put("a", "1").unwrap();
+    let store = asynchronous::Store::with_tls([&follower], TIMEOUT, ClientOptions::default(), cluster.tls()).unwrap();
+    assert_eq!(tokio::runtime::Runtime::new().unwrap().block_on(store.increment("a", 1)).unwrap(), 2);
+    let [ca, certificate, key] = ROOT_FILES;
+    let options = format!("--endpoints {follower} --timeout 15s --cacert {ca} --cert {certificate} --cert-key {key}");
+    for command in [
+        "get a",
+        "status",
+        "health --wait",
+        "member ls",
+        "cluster set window=32",
+        "cluster show",
+        "transfer",
+        "backup state.ios",
+        "export >keys",
+        "delete a",
+        "import keys",
+        "lock x -- true",
+        "bench run --clients 2 --seconds 1 --warm-up 0",
+    ] {
+        run(&cluster, &format!("ios {options} {command}"));
+    }
+    cluster.kill(0);
+    cluster.leader();
+    let (code, text) = code_and_text(cluster.command(&["recover", "seal"]).arg(cluster.data(0)));
+    assert!(code != 0 && text.contains("leads"), "it sees that the cluster runs: {text}");
+    let mut without_tls = cluster.command(&["recover", "seal"]);
+    ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"].into_iter().for_each(|name| _ = without_tls.env_remove(name));
+    assert!(code_and_text(without_tls.arg(cluster.data(0))).1.contains("a quorum may still run"));
+}
+
+#[test]
+fn dev_prints_the_variables_with_which_its_tls_works() {
+    let dev = Dev::start(&["--tls", "-n", "2"]);
+    let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  ")).unwrap();
+    let put = format!("{} put a 1 --timeout 15s --endpoints 127.0.0.1:{}", crate::fixture::IOS, dev.port);
+    assert_success(&Command::new("sh").args(["-c", &format!("{export}; {put}")]).output().unwrap());
+    assert!(code_and_text(Command::new("sh").args(["-c", &put])).1.contains("it speaks only TLS"));
+    dev.stop();
+}
+
+/// Writes, reads and backs up a value while all advertised addresses lead through relays. Returns whether the relays
+/// for peers and those for clients have seen the value.
+fn is_value_seen(has_tls: bool) -> [bool; 2] {
+    const VALUE: &str = "the-crown-jewels";
+    let mut cluster = Cluster::prepare_with_config(3, |hosts| {
+        let table = |(id, host)| {
+            format!(
+                "[[member]]\nid = {id}\npeer = '{host}:7101'\nlisten_peer = '{host}:7100'\n\
+                 client = '{host}:7201'\nlisten_client = '{host}:7200'\n"
+            )
+        };
+        hosts.iter().enumerate().map(table).collect()
+    });
+    let captures = [7100, 7200].map(|port| {
+        Vec::from_iter(cluster.addresses.iter().map(|host| relay((*host, port + 1).into(), (*host, port).into())))
+    });
+    if has_tls {
+        secure(&mut cluster);
+    }
+    (0..3).for_each(|id| cluster.start_member(id));
+    cluster.ios(&["put", "a", VALUE]);
+    assert_eq!(cluster.ios(&["get", "a"]).trim(), VALUE);
+    cluster.ios(&["backup", cluster.root.path().join("backup").to_str().unwrap()]);
+    captures.map(|relays| {
+        let bytes: Vec<u8> = relays.iter().flat_map(|capture| capture.lock().unwrap().concat()).collect();
+        assert!(bytes.len() > 100, "the traffic passes the relays");
+        bytes.windows(VALUE.len()).any(|window| window == VALUE.as_bytes())
+    })
+}
+
+#[test]
+fn a_capture_of_all_traffic_lacks_a_written_value() {
+    assert_eq!((is_value_seen(false), is_value_seen(true)), ([true; 2], [false; 2]));
+}
+
+/// 256 clients that increment one key, each with its own session and connections.
+struct Load {
+    done: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+impl Load {
+    const CLIENTS: usize = 256;
+
+    fn start(cluster: &Cluster, tls: Option<Tls>) -> Self {
+        let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let (addresses, shared) = (cluster.client_addresses(), (done.clone(), stop.clone()));
+        let thread = thread::spawn(move || {
+            let options = DriverOptions { sessions: Self::CLIENTS, connections: Self::CLIENTS, ..Default::default() };
+            let (mut driver, (done, stop)) = (Driver::new(&addresses, options).unwrap().with_tls(tls), shared);
+            let increment = iosdb_store::encode(&[Operation::Increment { key: b"count", by: 1 }]).unwrap();
+            while !stop.load(Relaxed) {
+                let (deadline, mut pending) = (driver.now() + (3 * TIMEOUT).into(), Self::CLIENTS);
+                (0..pending).for_each(|_| _ = driver.submit(ExecutionMode::Write, increment.clone(), deadline));
+                while pending > 0 {
+                    driver.turn(None).unwrap();
+                    for completion in driver.completions() {
+                        assert!(matches!(completion.outcome, Outcome::Done { .. }), "{completion:?}");
+                        pending -= 1;
+                    }
+                }
+                done.fetch_add(Self::CLIENTS as u64, Relaxed);
+                // Other tests need the processors too.
+                thread::sleep(Duration::from_millis(30));
+            }
+        });
+        Self { done, stop, thread }
+    }
+
+    /// Waits until every client has completed a write that it began after this call.
+    fn advance(&self) {
+        let target = self.done.load(Relaxed) + 2 * Self::CLIENTS as u64;
+        eventually("all clients write", || self.done.load(Relaxed) >= target || self.thread.is_finished());
+        assert!(!self.thread.is_finished(), "an operation has failed");
+    }
+
+    /// Returns the number of writes.
+    fn stop(self) -> u64 {
+        self.advance();
+        self.stop.store(true, Relaxed);
+        self.thread.join().unwrap();
+        self.done.load(Relaxed)
+    }
+}
+
+/// The steps are those of `docs/security.md`.
+#[test]
+fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_authorities() {
+    let mut cluster = Cluster::start(3, "");
+    let restart_with = |cluster: &mut Cluster, load: &Load, mode: &str| {
+        for id in 0..3 {
+            load.advance();
+            cluster.signal(id, Signal::TERM);
+            assert_eq!(cluster.wait(id), Some(0));
+            cluster.start_member_with_setup(id, &format!("export IOS_TLS_CLIENTS={mode} IOS_TLS_PEERS={mode}"));
+            eventually("it is back", || {
+                cluster.status(id).is_some_and(|it| it.leader.is_some() && it.reachable.len() == 3)
+            });
+        }
+    };
+    let plain = Load::start(&cluster, None);
+    run(&cluster, "ios tls init --config ios.toml >> ios.toml");
+    restart_with(&mut cluster, &plain, "accept");
+    cluster.use_tls(ROOT_FILES);
+    let load = Load::start(&cluster, cluster.tls());
+    restart_with(&mut cluster, &load, "prefer");
+    let plain_writes = plain.stop();
+    restart_with(&mut cluster, &load, "require");
+
+    let reloads = |id| cluster.log(id).matches("new connections use the renewed certificates").count();
+    for step in [
+        "ios tls renew --config ios.toml; ios tls issue root",
+        "ios tls init --config ios.toml --dir new; cp -r tls/users/root.crt tls/users/root.key .
+         cat new/trust/ca.crt >> tls/trust/ca.crt; cat new/trust/peer-ca.crt >> tls/trust/peer-ca.crt",
+        "cp -r new/n* new/users tls/",
+        "cp -r new/trust new/authority tls/",
+    ] {
+        let before = [0, 1, 2].map(reloads);
+        run(&cluster, step);
+        eventually("both ports of all members reload", || (0..3).all(|id| reloads(id) >= before[usize::from(id)] + 2));
+        load.advance();
+    }
+    eventually("old connections are closed", || (0..3).any(|id| cluster.log(id).contains("closed the connection")));
+    let writes = plain_writes + load.stop();
+    assert_eq!(cluster.ios(&["get", "count"]), format!("{writes}\n"));
+    cluster.ios(&["health", "--wait"]);
+    let mut old = cluster.command(&["get", "count", "--cert", "root.crt", "--cert-key", "root.key"]);
+    assert!(code_and_text(old.current_dir(cluster.root.path())).1.contains("refuses this client's certificate"));
+}
