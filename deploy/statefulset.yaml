@@ -16,6 +16,10 @@ data:
     [node]
     replace = "auto"
 
+    [tls]
+    # No TLS: whoever reaches a port can read and write all data. docs/security.md shows how to turn it on.
+    insecure = true
+
     [[member]]
     id = 0
     peer = "ios-0.ios:8090"

@@ -72,7 +72,7 @@ impl CommandError {
             ServerError::Directory(_) | ServerError::NoAddress(_) | ServerError::Tls(_) => Exit::Usage,
             ServerError::Open { error: OpenError::Journal(_), .. } => Exit::Disk,
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
-            ServerError::Open { .. } => Exit::Usage,
+            ServerError::Open { .. } | ServerError::Insecure { .. } => Exit::Usage,
             // This is not `Exit::Usage`, because trying again can help, for example once a host name resolves.
             ServerError::Listen(_) | ServerError::System { .. } => Exit::Error,
         };

@@ -11,7 +11,7 @@ use crate::{
     options::{Global, MemberArguments, Serve},
     output::notice,
     serve_command::ServeCommand,
-    shell_commands::{absolute_text, as_user, find_listener, own_command, quoted},
+    shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
     signals,
 };
 use iosdb_core::{Fault, NodeId};
@@ -75,7 +75,10 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
     Directory::check_owner(&data).map_err(directory_error)?;
     let join_endpoint = match (&serve.join, file.replace) {
-        (None, Replace::Auto) => new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command)?,
+        (None, Replace::Auto) => {
+            let explain = |error| start_error(error, &file, &command);
+            new_disk::await_cluster(global, &config_of(&file, id, data.clone()), &command, explain)?
+        }
         (given, _) => given.clone(),
     };
     let is_new = (serve.init || join_endpoint.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
@@ -174,6 +177,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
     let advice = new_disk::advice::for_start_error(&error, file, command).or_else(|| ownership_advice(&error, command));
+    let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
     let mut error = CommandError::server(error);
     if is_unformatted && command.config.is_none() {
         error.message += ", and without --config its cluster has one member";
@@ -181,6 +185,25 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     error.message.extend(next_command.into_iter().flat_map(|next_command| [": ".to_owned(), next_command]));
     error.message.extend(advice);
     error
+}
+
+/// Lines to append to the error about a port that is open to other machines without TLS.
+fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
+    let waiver = "set insecure = true in [tls], or IOS_TLS_INSECURE=true";
+    if file.tls.certificate.is_some() || file.tls.peer_certificate.is_some() {
+        return format!(
+            "\nIn [tls], set both certificate and peer_certificate, and leave `clients` and `peers` at \"require\". \
+             While a running cluster switches to TLS, {waiver}"
+        );
+    }
+    let (ios, config) = (quoted(&program()), command.config.and_then(absolute_text).map(|path| quoted(&path)));
+    let write_config = config.is_none().then(|| format!("\n  {ios} config example -n 1 --host HOST > ios.toml"));
+    let write_config = write_config.unwrap_or_default();
+    let config = config.unwrap_or_else(|| "ios.toml".to_owned());
+    format!(
+        "\nTo make certificates, run this once for the cluster, and copy the results to the other members:\
+         {write_config}\n  {ios} tls init --config {config} >> {config}\nOnly in a network that you trust: {waiver}"
+    )
 }
 
 /// Lines to append to the error if this process runs as the wrong user for the data directory.
@@ -230,6 +253,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         options: file.node_options(),
         peers,
         listen_peers: member.listen.peer.clone(),
+        insecure: file.tls.insecure,
         peer_tls: file.tls.for_peers(id),
         clients,
         limits: file.client_limits(),

@@ -34,6 +34,7 @@ use mio::{Poll, Waker};
 use std::{
     collections::BTreeMap,
     fmt, io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -59,6 +60,8 @@ pub struct ServerConfig {
     pub listen_peers: Option<String>,
     /// TLS between members. It must have [`TlsSettings::peers`].
     pub peer_tls: Option<TlsSettings>,
+    /// Allows ports that do not require TLS to listen beyond loopback.
+    pub insecure: bool,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
     /// How much history the member keeps.
@@ -99,6 +102,8 @@ pub enum ServerError {
     Listen(ListenError),
     /// A file for TLS cannot be used.
     Tls(TlsFileError),
+    /// A port that does not require TLS would listen beyond loopback. `kind` says who it is for, such as "peers".
+    Insecure { address: SocketAddr, kind: &'static str },
     /// `peers` has no address for this member.
     NoAddress(NodeId),
     /// Another system call failed.
@@ -116,6 +121,11 @@ impl fmt::Display for ServerError {
             Self::Open { data, error } => write!(f, "data directory {}: {error}", data.display()),
             Self::Listen(error) => error.fmt(f),
             Self::Tls(bad) => write!(f, "cannot serve TLS: {bad}"),
+            Self::Insecure { address, kind } => write!(
+                f,
+                "not listening for {kind} on {address} without requiring TLS: anyone who reaches that address could \
+                 read and write all data"
+            ),
             Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
             Self::System { operation, error } => write!(f, "cannot {operation}: {error}"),
         }
@@ -308,9 +318,9 @@ fn listen_while_opening(
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
     }
     if let Some(address) = &ports.http {
-        opening.serve(listen(Listener::bind(address, "HTTP")?, certificates)?, Scope::Full);
+        opening.serve(listen(bind(config, address, "HTTP", &ports.tls)?, certificates)?, Scope::Full);
     }
-    opening.serve(listen(Listener::bind(&ports.client, "clients")?, certificates)?, Scope::Full);
+    opening.serve(listen(bind(config, &ports.client, "clients", &ports.tls)?, certificates)?, Scope::Full);
     Ok(())
 }
 
@@ -318,8 +328,13 @@ fn listen_while_opening(
 /// clients send calls to every address that accepts their connection.
 fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<BoundSocket>), ServerError> {
     let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
-    let peers = Listener::bind(config.listen_peers.as_ref().unwrap_or(announced), "peers")?;
-    let etcd = config.clients.etcd.as_ref().map(|etcd| Listener::bind(etcd, "clients of etcd")).transpose()?;
+    let peers = bind(config, config.listen_peers.as_ref().unwrap_or(announced), "peers", &config.peer_tls)?;
+    let etcd = config
+        .clients
+        .etcd
+        .as_ref()
+        .map(|etcd| bind(config, etcd, "clients of etcd", &config.clients.tls))
+        .transpose()?;
     tracing::info!(
         node = %config.node, peers = %peers.address, clients = %config.clients.client,
         data = %config.data.display(), "starting"
@@ -327,7 +342,23 @@ fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<Boun
     Ok((peers, etcd))
 }
 
-/// Listens at a port that gives access to the data. Warns if other machines can use it without a certificate.
+/// Binds a port that gives access to the data. Beyond loopback it must require TLS, unless the operator has said
+/// otherwise. The check comes after the binding, because only then is the address behind a name known.
+fn bind(
+    config: &ServerConfig,
+    name: &str,
+    kind: &'static str,
+    tls: &Option<TlsSettings>,
+) -> Result<BoundSocket, ServerError> {
+    let socket = Listener::bind(name, kind)?;
+    let requires_tls = tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Require);
+    if requires_tls || config.insecure || socket.address.ip().to_canonical().is_loopback() {
+        return Ok(socket);
+    }
+    Err(ServerError::Insecure { address: socket.address, kind })
+}
+
+/// Listens at a port that [`bind`] has bound. Warns if other machines can use it without a certificate.
 fn listen(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
     let warning = match certificates.filter(|certificates| !certificates.accepts_plaintext()) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),

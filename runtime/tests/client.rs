@@ -43,6 +43,7 @@ impl SingleMember {
             peers: BTreeMap::from([(node, peers.to_string())]),
             listen_peers: None,
             peer_tls: None,
+            insecure: false,
             clients: ClientPorts { client: clients.to_string(), ..ClientPorts::default() },
             limits: ClientLimits::default(),
             retention: iosdb_gateway::Retention::default(),

@@ -212,7 +212,8 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
     });
     let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
-        warnings.push(format!("{}: reachable from other machines, without TLS", exposed.join(", ")));
+        let refusal = if file.tls.insecure { "" } else { ". A member refuses that; see `ios tls init --help`" };
+        warnings.push(format!("{}: reachable from other machines, without TLS{refusal}", exposed.join(", ")));
     }
     warnings
 }

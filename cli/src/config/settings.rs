@@ -222,6 +222,9 @@ settings! {
     admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;
+    /// Lets addresses that do not require TLS listen beyond loopback. Anyone who reaches one can read and write all
+    /// data.
+    insecure: boolean() => file.tls.insecure;
 
     ["timing"]
     /// The interval between the heartbeats of a leader.

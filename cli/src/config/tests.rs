@@ -108,6 +108,7 @@ peer_ca = "g.pem"
 peer_names = ["h", "i"]
 peers = "accept"
 admitted = "j"
+insecure = true
 [timing]
 heartbeat = "16ms"
 election_timeout = "170ms"

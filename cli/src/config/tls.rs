@@ -21,6 +21,7 @@ pub struct TlsTable {
     pub peers: Option<TlsMode>,
     pub admitted: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
+    pub insecure: bool,
     /// The directory of the configuration file, where relative paths begin.
     pub directory: PathBuf,
 }

@@ -71,10 +71,12 @@ pub fn check_options(
 
 /// For `replace = "auto"`: waits while the data directory is empty and there is no cluster to join. Returns the client
 /// address of the leader, or `None` once the directory has data, as after `ios init` or `ios restore`.
+/// `explain` makes the error for a port that cannot listen meanwhile.
 pub fn await_cluster(
     global: &Global,
     config: &ServerConfig,
     command: &ServeCommand<'_>,
+    explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Option<String>, CommandError> {
     let is_blank =
         || Directory::is_blank(&config.data).map_err(|error| CommandError::server(ServerError::Directory(error)));
@@ -102,7 +104,7 @@ pub fn await_cluster(
         }
         Ok(None)
     };
-    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(CommandError::server)? } else { Ok(None) }
+    if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(explain)? } else { Ok(None) }
 }
 
 /// A disk that has joined the cluster but is not a voter yet.

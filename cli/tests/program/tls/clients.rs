@@ -12,7 +12,7 @@ use iosdb_core::message::{Body, ClientRequest};
 use rcgen::date_time_ymd;
 use std::{
     io::{Read, Write},
-    net::SocketAddr,
+    net::{SocketAddr, TcpListener},
     time::{Duration, SystemTime},
 };
 
@@ -130,5 +130,32 @@ fn commands_verify_the_member_and_say_what_is_missing() {
         get.arg("--endpoints");
         let (code, text) = code_and_text(get.args(options.split(' ')).current_dir(&root));
         assert!(code == expected.0 && text.contains(expected.1), "{options}: {code}: {text}");
+    }
+}
+
+#[test]
+fn a_member_listens_beyond_loopback_only_with_tls_or_if_told_so() {
+    for variable in ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD"] {
+        let mut cluster = Cluster::prepare(1, "");
+        let everywhere = TcpListener::bind("0.0.0.0:0").unwrap().local_addr().unwrap();
+        let start = |cluster: &mut Cluster, more: &str| {
+            let starts = cluster.log(0).matches("taking requests").count();
+            cluster.start_member_with_setup(0, &format!("export {variable}={everywhere} {more}"));
+            starts
+        };
+        let assert_starts = |cluster: &mut Cluster, more| {
+            let before = start(cluster, more);
+            eventually("it leads", || cluster.log(0).matches("taking requests").count() > before);
+            cluster.kill(0);
+        };
+        start(&mut cluster, "");
+        assert_eq!(cluster.wait(0), Some(2), "{variable}");
+        let log = cluster.log(0);
+        assert!(log.contains(&format!("on {everywhere} without requiring TLS")), "{log}");
+        assert_starts(&mut cluster, "IOS_TLS_INSECURE=true");
+        run(&cluster, log.lines().find(|line| line.contains(" tls init ")).unwrap());
+        assert_starts(&mut cluster, "");
+        start(&mut cluster, "IOS_TLS_CLIENTS=prefer IOS_TLS_PEERS=prefer");
+        assert_eq!(cluster.wait(0), Some(2), "{variable}: `prefer` still serves anyone");
     }
 }
