@@ -192,7 +192,11 @@ pub enum Command {
     ///
     /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.
     #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^wrong")]
-    Doctor,
+    Doctor {
+        /// Check instead who can reach the data: TLS at every port, and the permissions of files on this machine
+        #[arg(long)]
+        security: bool,
+    },
     /// Save the state of a running cluster to a file
     ///
     /// The file holds every write that was acknowledged before the command began. A truncated or damaged file is

@@ -25,6 +25,7 @@ mod claims;
 mod status;
 mod health;
 mod doctor;
+mod security_checks;
 mod diagnosis;
 mod members;
 pub mod bench;
@@ -91,7 +92,8 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),
         Command::Health { wait } => health::run(&global, wait),
-        Command::Doctor => doctor::run(&global),
+        Command::Doctor { security: false } => doctor::run(&global),
+        Command::Doctor { security: true } => security_checks::run(&global),
         Command::Backup(arguments) => backup::run(&global, &arguments),
         Command::Restore(arguments) => backup::restore(&global, &arguments),
         Command::Recover(command) => recover::run(&global, &command),

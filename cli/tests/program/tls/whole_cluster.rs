@@ -1,7 +1,7 @@
 //! A whole cluster with TLS: all commands and clients, what the network sees, and changes under load.
 
 use super::{ROOT_FILES, relay, run, secure, start_secure};
-use crate::fixture::{Cluster, TIMEOUT, assert_success, code_and_text, dev::Dev, eventually};
+use crate::fixture::{Cluster, TIMEOUT, assert_success, code_and_text, dev::Dev, doctor::ask, eventually};
 use iosdb_client::{
     ClientOptions, Store, Tls, asynchronous,
     driver::{Driver, DriverOptions},
@@ -194,4 +194,29 @@ fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_aut
     cluster.ios(&["health", "--wait"]);
     let mut old = cluster.command(&["get", "count", "--cert", "root.crt", "--cert-key", "root.key"]);
     assert!(code_and_text(old.current_dir(cluster.root.path())).1.contains("refuses this client's certificate"));
+}
+
+#[test]
+fn doctor_finds_what_a_stranger_could_use() {
+    let mut cluster = Cluster::prepare(1, "");
+    secure(&mut cluster);
+    let mut failed_checks = |setup: &str| {
+        cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
+        cluster.leader();
+        let (checks, code) = ask(&cluster, &["doctor", "--security"]);
+        cluster.kill(0);
+        let failed = checks.iter().filter(|check| check["result"] != "ok").map(|check| check["cis"].as_str().unwrap());
+        let mut failed: Vec<&str> = failed.collect();
+        assert_eq!((checks.len() >= 8, code), (true, if failed.is_empty() { 0 } else { 8 }));
+        // Tests may run as root.
+        assert_eq!(failed.contains(&"1.1.12"), rustix::process::geteuid().is_root());
+        failed.retain(|point| *point != "1.1.12");
+        failed.join("; ")
+    };
+    assert_eq!(failed_checks(":"), "");
+    assert_eq!(failed_checks("export IOS_TLS_CLIENTS=prefer IOS_TLS_PEERS=prefer"), "2.1; 2.2; 2.4, 2.5");
+    let one_ca = "cat tls/trust/ca.crt >> tls/trust/peer-ca.crt; echo 'peer_names = [\"n0\"]' >> ios.toml";
+    assert_eq!(failed_checks(one_ca), "2.7");
+    let careless = "sed -i /client_ca/d ios.toml; chmod g+r n0 tls/n0/peer.key; echo host >> tls/trust/admitted";
+    assert_eq!(failed_checks(careless), "2.2; 1.1.11; 1.1.21; -");
 }

@@ -4,7 +4,7 @@
 //! the owner of the link asks [`Session::is_valid_for`](super::Session::is_valid_for), whichever end has connected.
 
 use super::{
-    Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider,
+    Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider, read,
     verify::ClientVerifier,
 };
 use rustls::{
@@ -17,7 +17,10 @@ use rustls::{
     server::danger::ClientCertVerifier,
     sign::SingleCertAndKey,
 };
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The name of the protocol between members in a TLS handshake.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
@@ -50,11 +53,7 @@ impl TlsSettings {
     /// issued the other. Then a client's certificate could pass for a member's, or the reverse.
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
         let Some(path) = &self.unrelated_ca else { return Ok(()) };
-        let algorithms = provider().signature_verification_algorithms.all;
-        let are_related = |a: &Certificate, b: &Certificate| {
-            a.key_info == b.key_info || a.is_signed_by(b, algorithms) || b.is_signed_by(a, algorithms)
-        };
-        if certificates(path, &contents[path])?.iter().any(|other| trusted.iter().any(|own| are_related(own, other))) {
+        if are_related(trusted, &certificates(path, &contents[path])?) {
             let why = "client_ca and peer_ca share an authority, so a client's certificate could make a member. Use \
                 separate authorities, or list the common names of the members' certificates in [tls], such as: \
                 peer_names = [\"node-1\", \"node-2\", \"node-3\"]";
@@ -62,6 +61,17 @@ impl TlsSettings {
         }
         Ok(())
     }
+}
+
+fn are_related(first: &[Certificate], second: &[Certificate]) -> bool {
+    let algorithms = provider().signature_verification_algorithms.all;
+    let mut pairs = first.iter().flat_map(|a| second.iter().map(move |b| (a, b)));
+    pairs.any(|(a, b)| a.key_info == b.key_info || a.is_signed_by(b, algorithms) || b.is_signed_by(a, algorithms))
+}
+
+/// Whether two files have an authority in common, or an authority in one has issued one in the other.
+pub fn share_authority(first: &Path, second: &Path) -> Result<bool, TlsFileError> {
+    Ok(are_related(&certificates(first, &read(first)?)?, &certificates(second, &read(second)?)?))
 }
 
 /// The configuration with which a member connects to another.

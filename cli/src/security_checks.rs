@@ -1,0 +1,155 @@
+//! `ios doctor --security`: checks a running cluster against the points of the CIS Kubernetes Benchmark for etcd.
+//!
+//! Ports are tested by connecting to them as a stranger would, because a member may run with other settings than the
+//! file has. Files are checked for the members on this machine.
+
+use crate::{
+    config::{ClusterFile, MemberConfig},
+    exit::{CommandError, Exit},
+    members::{PolledMember, ask_all},
+    options::{Format, Global},
+    output::{columns, data, line},
+};
+use iosdb_client::{
+    Tls,
+    driver::{TLS_FAILED, Target, WRONG_PORT, ask},
+};
+use iosdb_core::{
+    NodeId, Span,
+    message::{Body, ClientRequest},
+};
+use iosdb_net::tls::{Certificates, share_authority};
+use serde_json::{Value, json};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+
+const PROBE_TIMEOUT: Span = Span::secs(2);
+
+enum Verdict {
+    Pass,
+    /// The problem and its remedy.
+    Fail(String),
+    /// Why the check could not be made. That is no pass either.
+    Unknown(String),
+}
+
+impl Verdict {
+    fn fail_if(has_failed: bool, why: String) -> Self {
+        if has_failed { Self::Fail(why) } else { Self::Pass }
+    }
+
+    /// The result in a word, and its explanation.
+    fn words(&self) -> (&'static str, &str) {
+        match self {
+            Self::Pass => ("ok", ""),
+            Self::Fail(why) => ("wrong", why),
+            Self::Unknown(why) => ("unknown", why),
+        }
+    }
+}
+
+/// The number of a point in the benchmark, what it demands, and the result.
+type Check = (&'static str, &'static str, Verdict);
+
+pub fn run(global: &Global) -> Result<Exit, CommandError> {
+    let no_file =
+        || CommandError::new(Exit::Usage, "--security checks all addresses of the members: add --config FILE");
+    let (file, polled) = (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(global)?);
+    let anonymous = global.tls.cacert.as_ref().map(Tls::new).transpose();
+    let anonymous = anonymous.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+    let mut all: Vec<(NodeId, Check)> = Vec::new();
+    for member in &file.members {
+        let local = polled.iter().find(|polled| polled.node == Some(member.id)).and_then(local_data);
+        let files = local.map(|data| file_checks(&file, member.id, data)).unwrap_or_default();
+        all.extend(port_checks(member, anonymous.as_ref()).into_iter().chain(files).map(|check| (member.id, check)));
+    }
+    if global.output == Some(Format::Json) {
+        line(Value::from_iter(all.iter().map(|(id, (point, name, verdict))| {
+            let (result, why) = verdict.words();
+            json!({ "node": id.0, "cis": point, "check": name, "result": result, "why": why })
+        })))?;
+    } else {
+        let row = |(id, (point, name, verdict)): &(NodeId, Check)| {
+            [&id.to_string(), *point, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
+        };
+        data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
+        line("2.3 and 2.6 always hold: a member makes no certificates. Files are checked only on a member's machine")?;
+    }
+    Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
+}
+
+/// The data directory of a member, if it runs on this machine.
+fn local_data(member: &PolledMember) -> Option<&Path> {
+    member.start.as_ref().filter(|start| start.is_local).map(|start| Path::new(&start.launch.data))
+}
+
+fn port_checks(member: &MemberConfig, anonymous: Option<&Tls>) -> [Check; 3] {
+    let at_client_ports = |tls: Option<&Tls>, remedy: &str| {
+        let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
+        let mut verdicts = addresses.map(|address| probe(address, tls, remedy));
+        verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
+    };
+    let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
+    let without_certificate = match (&without_tls, anonymous) {
+        (Verdict::Fail(_), _) => Verdict::Fail("a client without TLS needs no certificate".to_owned()),
+        (_, None) => Verdict::Unknown("add --cacert FILE".to_owned()),
+        (_, tls) => at_client_ports(tls, "without a certificate; set client_ca in [tls]"),
+    };
+    let peer = probe(&member.peer, None, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
+    [
+        ("2.1", "clients need TLS", without_tls),
+        ("2.2", "clients need a certificate", without_certificate),
+        ("2.4, 2.5", "members need TLS and a certificate", peer),
+    ]
+}
+
+/// Passes if the port refuses a request because it lacks TLS or, with `tls`, a certificate.
+fn probe(address: &str, tls: Option<&Tls>, remedy: &str) -> Verdict {
+    let target = Target { address: address.into(), tls: tls.cloned() };
+    let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
+    let refusal = if tls.is_some() { "it requires a certificate" } else { "it speaks only TLS" };
+    match error.map(|error| io::Error::from(error).to_string()) {
+        Some(error) if error.starts_with(&format!("{TLS_FAILED}: {refusal}")) => Verdict::Pass,
+        // A peer port that reads the request says that it is the wrong port.
+        Some(error) if !error.starts_with(WRONG_PORT) => Verdict::Unknown(format!("{address}: {error}")),
+        _ => Verdict::Fail(format!("{address} answers {remedy}")),
+    }
+}
+
+fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
+    let with_metadata = |path: &Path, check: &dyn Fn(fs::Metadata) -> Verdict| {
+        fs::metadata(path).map_or_else(|error| Verdict::Unknown(format!("{}: {error}", path.display())), check)
+    };
+    let private = |path: &Path| {
+        with_metadata(path, &|it| Verdict::fail_if(it.mode() & 0o077 != 0, format!("chmod go-rwx {}", path.display())))
+    };
+    let as_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
+    let mut checks = vec![
+        ("1.1.11", "the data directory is private", private(data)),
+        (
+            "1.1.12",
+            "the member does not run as root",
+            with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, as_root())),
+        ),
+    ];
+    let (clients, peers) = (file.tls.for_clients(id), file.tls.for_peers(id));
+    let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
+    checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, private(&tls.as_ref()?.key)))));
+    let Some(peers) = peers else { return checks };
+    if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
+        let why = "client_ca and peer_ca share an authority; only peer_names keeps clients from being members";
+        let verdict = share_authority(client_ca, peer_ca).map(|is_shared| Verdict::fail_if(is_shared, why.to_owned()));
+        checks.push((
+            "2.7",
+            "members have their own CA",
+            verdict.unwrap_or_else(|it| Verdict::Unknown(it.to_string())),
+        ));
+    }
+    let admitted = Certificates::watch(peers, None).map(|certificates| certificates.admitted()).map(|hosts| {
+        Verdict::fail_if(
+            !hosts.is_empty(),
+            format!("once they are members, remove from `admitted`: {}", hosts.join(", ")),
+        )
+    });
+    checks.push(("-", "no other host may join", admitted.unwrap_or_else(|error| Verdict::Unknown(error.to_string()))));
+    checks
+}
