@@ -229,7 +229,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the certificate lacks the member's address, or no client CA is valid"
+          summary: "{{ $labels.instance }}: a certificate lacks the member's address, or does not fit the CAs"
           runbook: docs/runbook.md#certificate-unsuitable
 
   - name: ios-cluster
