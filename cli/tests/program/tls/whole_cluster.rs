@@ -100,7 +100,7 @@ fn a_capture_of_all_traffic_lacks_a_written_value() {
     assert_eq!((is_value_seen(false), is_value_seen(true)), ([true; 2], [false; 2]));
 }
 
-/// 256 clients that increment one key, each with its own session and connections.
+/// 256 clients that increment one key, each with its own session.
 struct Load {
     done: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -109,12 +109,15 @@ struct Load {
 
 impl Load {
     const CLIENTS: usize = 256;
+    /// The clients share these. One thread of a debug build makes all their handshakes, again after each restart.
+    const CONNECTIONS: usize = 32;
 
     fn start(cluster: &Cluster, tls: Option<Tls>) -> Self {
         let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (addresses, shared) = (cluster.client_addresses(), (done.clone(), stop.clone()));
         let thread = thread::spawn(move || {
-            let options = DriverOptions { sessions: Self::CLIENTS, connections: Self::CLIENTS, ..Default::default() };
+            let options =
+                DriverOptions { sessions: Self::CLIENTS, connections: Self::CONNECTIONS, ..Default::default() };
             let (mut driver, (done, stop)) = (Driver::new(&addresses, options).unwrap().with_tls(tls), shared);
             let increment = iosdb_store::encode(&[Operation::Increment { key: b"count", by: 1 }]).unwrap();
             while !stop.load(Relaxed) {
