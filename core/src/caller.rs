@@ -8,9 +8,10 @@
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
 //! ```
-//! The encoding of the anonymous caller is empty.
+//! The encoding of the anonymous caller is empty. The user is the name in a certificate, or begins with a control
+//! character, which no name has: that byte tells the kind of [`Principal`].
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 use core::{
     fmt,
     net::{IpAddr, SocketAddr},
@@ -25,6 +26,42 @@ pub struct Caller(Option<Arc<[u8]>>);
 /// A borrowed [`Caller`].
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct CallerRef<'a>(&'a [u8]);
+
+/// Who a caller has proved to be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Principal<'a> {
+    /// The caller has presented no credentials.
+    Nobody,
+    /// The name in a verified certificate.
+    Certified(&'a str),
+    /// A user whose password was verified, perhaps by way of a token. The service accepts the user only while the
+    /// password still has this `version`.
+    LoggedIn { name: &'a str, version: u64 },
+    /// The caller has presented a wrong password or token. A certificate does not make up for that.
+    Rejected,
+    /// A member's own process.
+    Member,
+}
+
+// The first byte of an encoded principal. `RELAYED` is a flag.
+const CERTIFIED: u8 = 1;
+const LOGGED_IN: u8 = 2;
+const REJECTED: u8 = 3;
+const MEMBER: u8 = 4;
+const RELAYED: u8 = 8;
+
+/// A user name with its password. The debug form omits the password.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credentials {
+    pub user: String,
+    pub password: String,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
+    }
+}
 
 /// The error for a user name that is too long or has control characters. Such a name is not truncated, because the
 /// result might be another user's name.
@@ -56,13 +93,43 @@ impl Caller {
         Self::from_parts([&bytes, &[], &[]])
     }
 
-    /// This caller, authenticated as `user`.
+    /// The caller of the requests that a member makes for itself.
+    pub fn member() -> Self {
+        Self::ANONYMOUS.with_principal(&[&[MEMBER]])
+    }
+
+    /// This caller, with a certificate for `user`.
     pub fn with_user(&self, user: &str) -> Result<Self, UserNameError> {
-        if user.len() > Self::USER_MAX || user.contains(char::is_control) {
-            return Err(UserNameError);
+        Self::check_user(user).map(|()| self.with_principal(&[user.as_bytes()]))
+    }
+
+    /// This caller as [`Principal::LoggedIn`].
+    pub fn logged_in(&self, user: &str, version: u64) -> Result<Self, UserNameError> {
+        Self::check_user(user).map(|()| self.with_principal(&[&[LOGGED_IN], &version.to_le_bytes(), user.as_bytes()]))
+    }
+
+    /// This caller as [`Principal::Rejected`].
+    #[must_use]
+    pub fn rejected(&self) -> Self {
+        self.with_principal(&[&[REJECTED]])
+    }
+
+    pub fn check_user(user: &str) -> Result<(), UserNameError> {
+        if user.len() > Self::USER_MAX || user.contains(char::is_control) { Err(UserNameError) } else { Ok(()) }
+    }
+
+    /// This caller, marked as one whose request a member sends in a session of its own.
+    #[must_use]
+    pub(crate) fn relayed(&self) -> Self {
+        match self.borrowed().kind() {
+            (0, _) => self.clone(),
+            (kind, rest) => self.with_principal(&[&[kind | RELAYED], rest]),
         }
+    }
+
+    fn with_principal(&self, principal: &[&[u8]]) -> Self {
         let [address, _, program] = self.borrowed().parts();
-        Ok(Self::from_parts([address, user.as_bytes(), program]))
+        Self::from_parts([address, &principal.concat(), program])
     }
 
     /// This caller with the name of its program. The name appears in logs and terminals, so it is truncated to
@@ -89,9 +156,42 @@ impl Caller {
 }
 
 impl<'a> CallerRef<'a> {
-    /// The authenticated user: the identity in the client's TLS certificate.
+    pub fn principal(self) -> Principal<'a> {
+        let (kind, rest) = self.kind();
+        let logged_in = |(version, name): (&[u8; 8], &'a [u8])| {
+            Some(Principal::LoggedIn { name: non_empty_str(name)?, version: u64::from_le_bytes(*version) })
+        };
+        let principal = match kind & !RELAYED {
+            0 => Some(Principal::Nobody),
+            CERTIFIED => non_empty_str(rest).map(Principal::Certified),
+            LOGGED_IN => rest.split_first_chunk().and_then(logged_in),
+            MEMBER => Some(Principal::Member),
+            _ => None,
+        };
+        principal.unwrap_or(Principal::Rejected)
+    }
+
+    /// The name of the authenticated user.
     pub fn user(self) -> Option<&'a str> {
-        non_empty_str(self.parts()[1])
+        match self.principal() {
+            Principal::Certified(name) | Principal::LoggedIn { name, .. } => Some(name),
+            Principal::Nobody | Principal::Rejected | Principal::Member => None,
+        }
+    }
+
+    /// Whether the request is in a session that belongs to a member, and not to its user.
+    pub(crate) fn is_in_session_of_member(self) -> bool {
+        let (kind, _) = self.kind();
+        kind == MEMBER || kind & RELAYED != 0
+    }
+
+    /// The first byte of the principal, or 0 for nobody, and the other bytes.
+    fn kind(self) -> (u8, &'a [u8]) {
+        match self.parts()[1] {
+            [] => (0, &[]),
+            [kind @ ..b' ', rest @ ..] => (*kind, rest),
+            name => (CERTIFIED, name),
+        }
     }
 
     /// The client's address, as seen by the member that holds the connection.
@@ -164,6 +264,7 @@ impl fmt::Display for CallerRef<'_> {
             (Some(user), Some(address)) => write!(f, "{user}@{address}")?,
             (Some(user), None) => f.write_str(user)?,
             (None, Some(address)) => write!(f, "{address}")?,
+            (None, None) if self.principal() == Principal::Member => f.write_str("a member")?,
             (None, None) => f.write_str("anonymous")?,
         }
         self.program().map_or(Ok(()), |program| write!(f, " ({program})"))
@@ -213,6 +314,12 @@ mod tests {
         assert_eq!(longest.borrowed().program(), Some(&*"?".repeat(Caller::PROGRAM_MAX)));
         assert_eq!(longest.with_user(&"u".repeat(Caller::USER_MAX + 1)), Err(UserNameError));
         assert_eq!(longest.with_user("a\nb"), Err(UserNameError));
+        let name = "u".repeat(Caller::USER_MAX);
+        let relayed = longest.logged_in(&name, 7).unwrap().relayed();
+        assert_eq!(Caller::try_from(Vec::from(relayed.clone())), Ok(relayed.clone()));
+        assert_eq!(relayed.borrowed().principal(), Principal::LoggedIn { name: &name, version: 7 });
+        assert_eq!(longest.relayed().borrowed().principal(), Principal::Certified(&name));
+        assert_eq!(longest.rejected().relayed().borrowed().principal(), Principal::Rejected);
     }
 
     #[test]

@@ -21,5 +21,7 @@
 
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;
+/// The level from which the store has users and roles.
+pub const USERS_LEVEL: u32 = 2;
 /// The highest level that this program supports.
 pub const NEWEST_LEVEL: u32 = 2;

@@ -52,6 +52,7 @@ mod ram_cluster;
 mod ram_disk;
 pub mod recover;
 mod replica;
+pub mod rights;
 mod send_window;
 pub mod service;
 mod spelling;
@@ -61,7 +62,7 @@ pub mod units;
 pub mod wire;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
-pub use caller::{Caller, CallerRef, UserNameError};
+pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError};
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     WINDOW_MAX,
@@ -76,7 +77,7 @@ pub use interface::{
     CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
     StepDown, Timer,
 };
-pub use level::{FIRST_LEVEL, NEWEST_LEVEL};
+pub use level::{FIRST_LEVEL, NEWEST_LEVEL, USERS_LEVEL};
 pub use limits::{Limit, Limits};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError};

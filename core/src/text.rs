@@ -324,6 +324,7 @@ impl Display for ClientRequest {
                 write!(f, "{name} tag={tag} bytes={}", payload.len())
             }
             Body::Inquire { request } => write!(f, "Inquire {request}"),
+            Body::Login(credentials) => write!(f, "Login user={:?}", credentials.user),
             Body::Suggest => write!(f, "Suggest tag={tag}"),
             Body::Watch { from, credit, payload } => {
                 write!(f, "Watch tag={tag} from={from} credit={credit} bytes={}", payload.len())

@@ -336,9 +336,17 @@ impl Client {
             | Refusal::NotServed { .. }
             | Refusal::Full { .. }
             | Refusal::Alarm(_)
+            | Refusal::Denied(_)
                 if is_read || is_write =>
             {
                 self.reject(turn, tag, refusal);
+            }
+            Refusal::Denied(_) if self.session.is_some() => self.give_up_session(turn, false),
+            Refusal::Denied(_) => {
+                self.end_session_request();
+                while let Some(waiting) = self.operations.first_queued() {
+                    self.reject(turn, waiting, refusal.clone());
+                }
             }
             Refusal::Stale if is_write => {
                 self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Refused(refusal) });

@@ -313,7 +313,7 @@ impl Client {
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
         match refusal {
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Compacted { .. } => {
+            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Compacted { .. } | Refusal::Denied(_) => {
                 self.watches.remove(id);
                 let why = WatchEnd::Refused(refusal.clone());
                 turn.out.push(ClientOutput::WatchEnded { watch: id, why });

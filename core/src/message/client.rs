@@ -2,10 +2,11 @@
 
 use super::{AlarmKind, Report, SnapshotSeal, Status};
 use crate::{
-    caller::Caller,
+    caller::{Caller, Credentials},
     configuration::{Change, Configuration},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
     membership::Roster,
+    rights::{Denial, Need, Right},
     time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String};
@@ -110,6 +111,9 @@ pub enum Body<P = Bytes> {
     /// Ends a watch. The response is [`ClientResponse::Done`], even if there is no such watch.
     Unwatch,
     Admin(Admin),
+    /// Makes a user the caller of all later requests. It is valid only as the first request of a connection. The driver
+    /// verifies the password, and sends no response: after a wrong one, requests get [`Denial::Credentials`].
+    Login(Box<Credentials>),
 }
 
 /// An operator's request. The node answers it without involving the replicated service.
@@ -142,6 +146,23 @@ pub enum Admin {
     /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
     SnapshotBlock { seal: SnapshotSeal, number: u64 },
+}
+
+impl Body {
+    /// The table of all native requests. It has no wildcard, so a new request does not compile without a row.
+    #[inline]
+    pub fn need(&self) -> Need {
+        match self {
+            Body::Hello | Body::Members | Body::Login(_) => Need::Nothing,
+            Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
+            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
+            Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
+            Body::Suggest | Body::Admin(Admin::Status | Admin::Roster) => Need::Right(Right::User),
+            Body::Admin(Admin::Report) => Need::Right(Right::Monitor),
+            Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Need::Right(Right::Backup),
+            Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Need::Right(Right::Operate),
+        }
+    }
 }
 
 impl From<Admin> for Body {
@@ -416,6 +437,8 @@ pub enum Refusal {
     NoChange(String),
     /// Not queued: an operator has raised an alarm that forbids the request.
     Alarm(AlarmKind),
+    /// This attempt was not executed, because its caller may not do that.
+    Denied(Denial),
 }
 
 impl Refusal {
@@ -433,6 +456,7 @@ impl fmt::Display for Refusal {
         match self {
             Refusal::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} leads"),
             Refusal::NotLeader { leader: None } => f.write_str("no leader is known"),
+            Refusal::Denied(denial) => denial.fmt(f),
             Refusal::NotReady => f.write_str("the member is still starting"),
             Refusal::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
             Refusal::Invalid(why) => write!(f, "invalid request: {why}"),

@@ -299,6 +299,9 @@ impl<S: Service> Node<S> {
             self.execute_all(out);
         }
         match input {
+            Input::Peer { message, .. } if self.is_forbidden_change(&message) => {
+                out.push(Output::Note(Note::Ignored(Ignored::Unasked)))
+            }
             Input::Peer { from, message } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
             }

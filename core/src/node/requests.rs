@@ -8,17 +8,18 @@ use crate::{
     ids::ConnectionId,
     interface::{Note, Output},
     limits::Limit,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, RequestKey},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role},
     replica::{
         Replica,
         admission::{Request, Waiter},
         reads::Read,
         turn::Turn,
     },
+    rights::{Action, Denial, Need, Right},
     service::{Access, CommandResult, Service},
     time::Time,
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;
 
 /// Each read counts as this many bytes against the step's limit, in addition to the length of its result.
@@ -35,7 +36,14 @@ impl<S: Service> Node<S> {
         self.connections.insert(connection);
         let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
         let waiter = Waiter::Client { connection, request: key, at: self.now };
+        let caller = if connection.is_local() { self.local_caller(caller, &body) } else { caller };
+        if let Need::Right(right) = body.need()
+            && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
+        {
+            return deny(out, connection, key, denial);
+        }
         let result = match body {
+            Body::Login(_) => Err(Refusal::Invalid("a login must be the first request of its connection".to_string())),
             Body::Write { session, sequence, acked, timeout, payload } => {
                 let is_urgent = self.machine.service().is_urgent(&payload) && payload.len() <= URGENT_BYTES_MAX;
                 let command = Command::Request { session, sequence, acked, payload };
@@ -63,7 +71,7 @@ impl<S: Service> Node<S> {
                 Ok(Some(ClientResponse::Done { tag }))
             }
             // A watch's responses are sent at the end of the loop iteration.
-            Body::Watch { from, credit, payload } => self.check_watch(&payload).and_then(|()| {
+            Body::Watch { from, credit, payload } => self.check_watch(&caller, &payload).and_then(|()| {
                 self.watches
                     .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
                     .map(|()| None)
@@ -84,13 +92,44 @@ impl<S: Service> Node<S> {
         }
     }
 
+    /// The caller of a request from this member's gateway, whose sessions belong to no user. Without authentication
+    /// the caller stays as it is, so that a log of the first level has only callers that older programs know.
+    #[inline]
+    fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
+        match body {
+            _ if !self.machine.service().auth_status().is_enabled => caller,
+            Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => Caller::member(),
+            Body::Write { .. } => caller.relayed(),
+            _ => caller,
+        }
+    }
+
+    /// Whether a message forwards a change that its caller may not make. The follower has checked that too, but on a
+    /// state that may be old.
+    #[inline]
+    pub(super) fn is_forbidden_change(&self, message: &PeerMessage) -> bool {
+        let PeerMessage::ForwardChange(change) = message else { return false };
+        self.machine.service().authorize(change.caller.borrowed(), Action::Use(Right::Operate)).is_err()
+    }
+
     #[inline]
     fn submit(&mut self, out: &mut Vec<Output>, request: Request) -> RequestOutcome {
         if !self.participates() {
             return Err(Refusal::NotReady);
         }
+        let (service, caller) = (self.machine.service(), request.caller.borrowed());
+        // A stranger adds nothing to the log. Only the leader's state is recent enough to tell who is one.
+        if let Err(denial) = service.identify(caller)
+            && self.replica.role() == Role::Leader
+        {
+            return Err(Refusal::Denied(denial));
+        }
         if let Command::Request { payload, .. } = &request.command {
-            self.machine.check(Access::Write, payload)?;
+            match self.machine.check(Access::Write, payload) {
+                // Whether a write fits into the quota depends on its keys, so only a user of those keys may learn it.
+                Err(Refusal::Full { .. }) if service.authorize(caller, Action::Request(payload)).is_err() => {}
+                result => result?,
+            }
         }
         self.with_turn(out, |replica, turn| replica.submit(turn, request));
         Ok(None)
@@ -149,10 +188,11 @@ impl<S: Service> Node<S> {
 
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
-    fn check_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
+    fn check_watch(&self, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
         if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
+        self.machine.service().authorize(caller.borrowed(), Action::Watch(watch)).map_err(Refusal::Denied)?;
         let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
@@ -207,9 +247,8 @@ impl<S: Service> Node<S> {
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
     fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
-        if let Err(error) = self.machine.service().authorize_read(caller.borrowed(), payload) {
-            let response = ClientResponse::Refused { request: RequestKey::Tag(*tag), refusal: error.into() };
-            out.push(Output::Reply { connection: *connection, response });
+        if let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Request(payload)) {
+            deny(out, *connection, RequestKey::Tag(*tag), denial);
             return 0;
         }
         let mut reply = Vec::new();
@@ -226,6 +265,11 @@ impl<S: Service> Node<S> {
 /// Builds the request for a session command. Such a request is urgent, and has no deadline.
 fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request {
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
+}
+
+fn deny(out: &mut Vec<Output>, connection: ConnectionId, request: RequestKey, denial: Denial) {
+    let response = ClientResponse::Refused { request, refusal: Refusal::Denied(denial) };
+    out.push(Output::Reply { connection, response });
 }
 
 fn refuse(out: &mut Vec<Output>, RefusedRead { read, limit }: &RefusedRead) {

@@ -27,6 +27,7 @@ use crate::{
     configuration::Configuration,
     ids::{Index, Revision},
     message::{AlarmKind, Refusal, Usage, Utilization},
+    rights::{Action, AuthStatus, Denial},
     service::origin::RestoredLeases,
     time::{Span, Time},
 };
@@ -34,6 +35,7 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+use core::num::NonZeroU64;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of requests passed to [`Service::prefetch`] at once. That is about as many memory accesses as a
@@ -53,7 +55,7 @@ pub struct ApplyContext<'a> {
     pub position: u32,
     /// Log time. It never goes back, and outruns real time by no more than the drift of the leaders' clocks.
     pub log_time: Time,
-    /// The sender of the request. Write permissions are checked here, so that all replicas make the same decision.
+    /// The sender of the request, which has passed [`Service::authorize`].
     pub caller: CallerRef<'a>,
 }
 
@@ -167,6 +169,10 @@ count_methods! {
         /// when the settings change.
         fn configure(&mut self, _configuration: &Configuration) {}
 
+        /// Passes the cluster's level between two batches. It is [`FIRST_LEVEL`](crate::FIRST_LEVEL) until the first
+        /// call. A service must execute a request of a higher level as an older program does.
+        fn set_level(&mut self, _level: u32) {}
+
         /// The revision of the current state. It never decreases, and grows with every request that changes what
         /// clients can read. A service without revisions returns `Revision(0)`.
         fn revision(&self) -> Revision;
@@ -213,16 +219,21 @@ count_methods! {
         /// [`Access::Read`] it must not write, whatever the client claims.
         fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-        /// Checks that `caller` is allowed to read the result of this request. Called on the state that will answer the
-        /// request, right before [`Service::query`].
-        fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
+        /// Checks that `caller` may do something. Called on the state that executes a write or answers a read, and
+        /// before each response to a watch. For a write, all replicas must make the same decision.
+        fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
             Ok(())
         }
 
-        /// Checks that `caller` is allowed to receive the events of a watch. Called before each response, so a watch
-        /// ends when its permission is revoked.
-        fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
-            Ok(())
+        /// A number for the user of `caller`, which becomes the owner of the caller's sessions. It is never given to
+        /// another user, and is below `u64::MAX`. `None` while the service does not check its callers.
+        fn identify(&self, _caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
+            Ok(None)
+        }
+
+        /// It must change whenever a caller may have lost a right.
+        fn auth_status(&self) -> AuthStatus {
+            AuthStatus::default()
         }
 
         /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under

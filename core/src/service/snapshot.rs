@@ -221,7 +221,7 @@ impl<S: Service> Restorer<S> {
                 };
                 let history = self.history.insert(history.ok_or(SnapshotError)?);
                 self.machine = self.machine.blank(head.index, head.log_time, head.stamp_filter);
-                self.machine.configure(&history.epoch_after(head.index).configuration);
+                self.machine.enter(history.epoch_after(head.index));
             }
             read += 4 + length;
         }

@@ -218,6 +218,7 @@ impl<P> Body<P> {
             Body::WatchCredit { credit } => Body::WatchCredit { credit },
             Body::Unwatch => Body::Unwatch,
             Body::Admin(ref admin) => Body::Admin(admin.clone()),
+            Body::Login(ref credentials) => Body::Login(credentials.clone()),
         })
     }
 }

@@ -193,6 +193,10 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Admin::Roster),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
+        ClientRequest::new(
+            tag,
+            Body::Login(Box::new(crate::Credentials { user: "ada".into(), password: "pw".into() })),
+        ),
     ]
 }
 
@@ -238,7 +242,7 @@ fn in_force() -> InForce {
     InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
 }
 
-fn refusals() -> [Refusal; 15] {
+fn refusals() -> [Refusal; 16] {
     [
         Refusal::NotLeader { leader: Some(NodeId(1)) },
         Refusal::NotReady,
@@ -255,6 +259,7 @@ fn refusals() -> [Refusal; 15] {
         Refusal::Compacted { oldest: Revision(7) },
         Refusal::NoChange("n2 does not answer".into()),
         Refusal::Alarm(AlarmKind::Corrupt),
+        Refusal::Denied(crate::rights::Denial::Forbidden),
     ]
 }
 

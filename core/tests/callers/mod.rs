@@ -6,6 +6,7 @@ use iosdb_core::{
     Caller, CallerRef, Configuration, ConfigurationDraft, ConnectionId, Input, NodeId, Options, Participant,
     RamCluster, Revision, Sequence, Span,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    rights::{Action, Denial},
     service::{Access, ApplyContext, Captured, KeyRange, RequestError, Service},
     wire::{Encoder, decode_frame},
 };
@@ -18,11 +19,8 @@ impl Service for Recorder {
     fn apply(&mut self, at: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(at.caller.to_string());
     }
-    fn authorize_read(&self, caller: CallerRef<'_>, _: &[u8]) -> Result<(), RequestError> {
-        caller.user().map(drop).ok_or_else(|| RequestError::Invalid(format!("{caller} has no user")))
-    }
-    fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
-        self.authorize_read(caller, watch)
+    fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        if caller.user().is_some() || action == Action::Request(b"public") { Ok(()) } else { Err(Denial::NoUser) }
     }
     fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, RequestError> {
         Ok(KeyRange { first: Vec::new(), end: None })
@@ -76,7 +74,7 @@ fn every_member_applies_a_write_with_its_caller() {
     let session = cluster.register(FOLLOWER);
     let callers = [ada(), ada(), Caller::ANONYMOUS, guest(), ada()];
     let write = |(sequence, caller): (u64, &Caller)| {
-        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::new());
+        let (sequence, acked, payload) = (Sequence(sequence), Sequence(0), Bytes::from_static(b"public"));
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
             .by(caller.clone())
     };
@@ -107,7 +105,7 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
                 ClientResponse::Refused { refusal, .. } => Some(refusal),
                 _ => None,
             };
-        assert_eq!(refusal(guest()), Some(Refusal::Invalid("10.0.0.7:4100 has no user".into())), "{body:?}");
+        assert_eq!(refusal(guest()), Some(Refusal::Denied(Denial::NoUser)), "{body:?}");
         assert_eq!(refusal(ada()), None, "{body:?}");
     }
 }

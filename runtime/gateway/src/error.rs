@@ -9,6 +9,7 @@ use iosdb_core::{
     Revision,
     client::{Outcome, WhyNotDone},
     message::{AlarmKind, Refusal},
+    rights::Denial,
 };
 use iosdb_store::ExecutionError;
 use std::borrow::Cow;
@@ -96,6 +97,10 @@ pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdser
 pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out");
 pub(crate) const STOPPED: Error = Error::new(Unavailable, "etcdserver: server stopped");
 pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcdserver: authentication is not enabled");
+// The Go client logs in again after the next two errors, and repeats a write. So they must mean "not done".
+pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty");
+pub(crate) const INVALID_TOKEN: Error = Error::new(Code::Unauthenticated, "etcdserver: invalid auth token");
+pub(crate) const PERMISSION_DENIED: Error = Error::new(Code::PermissionDenied, "etcdserver: permission denied");
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
@@ -150,6 +155,9 @@ impl From<Refusal> for Error {
             Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
             Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Refusal::Compacted { .. } => COMPACTED,
+            Refusal::Denied(Denial::NoUser) => NO_USER,
+            Refusal::Denied(Denial::Credentials) => INVALID_TOKEN,
+            Refusal::Denied(Denial::Forbidden) => PERMISSION_DENIED,
             Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
             Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with_text(InvalidArgument, refusal.to_string()),
             Refusal::NoTransfer(_) | Refusal::NoChange(_) => Error::with_text(FailedPrecondition, refusal.to_string()),

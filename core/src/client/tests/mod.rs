@@ -372,7 +372,7 @@ fn script_line(output: &ClientOutput) -> String {
             Body::WatchCredit { credit } => format!("{endpoint} <- credit ({tag}) {credit}"),
             Body::Inquire { request } => format!("{endpoint} <- inquire {request}"),
             Body::Unwatch => format!("{endpoint} <- unwatch ({tag})"),
-            Body::Admin(_) => unreachable!("only operators ask for that"),
+            Body::Admin(_) | Body::Login(_) => unreachable!("only operators ask for that"),
         },
         ClientOutput::Learned { endpoint, address } => format!("{endpoint} is at {address}"),
         ClientOutput::Complete { operation, outcome } => match outcome {

@@ -31,6 +31,7 @@ use crate::{
     interface::Output,
     limits::{Limit, Limits},
     message::{ClientResponse, Refusal, RequestKey},
+    rights::Action,
     service::{EventCursor, KeyRange, Service},
     time::{Span, Time},
     wire::Framed,
@@ -87,6 +88,8 @@ pub(super) struct Watches {
     next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
+    /// The revision of users and roles at which the rights of all watches were last checked.
+    auth_revision: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -325,6 +328,22 @@ impl Watches {
             if self.seen < service.revision() {
                 self.look_up_changes(service);
             }
+            if self.auth_revision != service.auth_status().revision {
+                self.queue_forbidden(service);
+            }
+        }
+    }
+
+    /// Queues the watches that have lost their right, so that they end even if their keys do not change.
+    #[cold]
+    fn queue_forbidden<S: Service>(&mut self, service: &S) {
+        self.auth_revision = service.auth_status().revision;
+        let is_forbidden =
+            |watch: &Watch| service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)).is_err();
+        let forbidden = self.watches.iter().filter(|(_, watch)| is_forbidden(watch));
+        for id in forbidden.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.watches.get_mut(&id).expect("the id was taken from `watches`").is_response_due = true;
+            self.enqueue(id);
         }
     }
 
@@ -394,8 +413,8 @@ impl Watches {
         }
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         watch.is_queued = false;
-        if let Err(error) = service.authorize_watch(watch.caller.borrowed(), &watch.request) {
-            return self.refuse(id, error.into(), out);
+        if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
+            return self.refuse(id, Refusal::Denied(denial), out);
         }
         let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };
         if watch.is_behind && watch.next < oldest {

@@ -27,6 +27,10 @@
 //! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //!
+//! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who has
+//! registered it, or who first uses an older one. For everybody else it does not exist. The sessions of a gateway carry
+//! the requests of many users, and belong to the members.
+//!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
 //! revision of its single execution, and either the full or the brief reply.* So a client that repeats a request learns
@@ -47,16 +51,18 @@ use crate::{
     batch::{Batch, Command},
     caller::CallerRef,
     configuration::Configuration,
-    history::ConfigurationHistory,
+    history::{ConfigurationHistory, EpochConfiguration},
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     limits::{Limit, Limits},
     message::Refusal,
+    rights::{Action, Denial},
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
 
@@ -89,6 +95,8 @@ pub enum CommandResult {
     /// A limit of the replicated state is reached: the number of sessions, or the total size of one batch's replies.
     /// Nothing was executed.
     Overloaded,
+    /// The caller may not do this. This copy was not executed, and its result is not kept.
+    Denied(Denial),
 }
 
 impl CommandResult {
@@ -99,6 +107,7 @@ impl CommandResult {
             CommandResult::Registered { .. } | CommandResult::Done | CommandResult::Reply { .. } => None,
             CommandResult::Stale => Some(Refusal::Stale),
             CommandResult::Expired => Some(Refusal::Expired),
+            CommandResult::Denied(denial) => Some(Refusal::Denied(*denial)),
             CommandResult::OutOfWindow | CommandResult::Overloaded => Some(Refusal::OVERLOADED),
         }
     }
@@ -194,13 +203,19 @@ impl<S: Service> Machine<S> {
         self.service.configure(configuration);
     }
 
+    /// Applies the settings and the level of an epoch to the next batches.
+    pub(crate) fn enter(&mut self, epoch: &EpochConfiguration) {
+        self.configure(&epoch.configuration);
+        self.service.set_level(epoch.level);
+    }
+
     /// Adds the batch that was applied last to `history`. If a new epoch begins after that batch, applies the epoch's
     /// settings.
     #[inline]
     pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
-        if let Some(configuration) = history.new_configuration_after(self.applied) {
-            self.configure(configuration);
+        if history.new_configuration_after(self.applied).is_some() {
+            self.enter(history.epoch_after(self.applied));
         }
     }
 
@@ -240,9 +255,16 @@ impl<S: Service> Machine<S> {
                 self.service.prefetch(&mut next);
                 next.for_each(drop);
             }
+            let owner = match self.check_owner(caller, &command) {
+                Ok(owner) => owner,
+                Err(refused) => {
+                    answers.push(refused);
+                    continue;
+                }
+            };
             let answer = match command {
                 Command::Register => {
-                    self.register(SessionId { index: self.origin.session_index(index), position }, out)
+                    self.register(SessionId { index: self.origin.session_index(index), position }, owner, out)
                 }
                 Command::Request { session, sequence, acked, payload } => {
                     let request = Request { index, position, caller, session, sequence, acked, payload };
@@ -261,12 +283,30 @@ impl<S: Service> Machine<S> {
         replies.distribute(&mut answers[first..]);
     }
 
-    fn register(&mut self, session: SessionId, out: &mut Vec<Output>) -> CommandResult {
+    /// Returns the owner of the caller's sessions, and refuses a command in the session of another owner.
+    #[inline]
+    fn check_owner(
+        &mut self,
+        caller: CallerRef<'_>,
+        command: &Command<&[u8]>,
+    ) -> Result<Option<NonZeroU64>, CommandResult> {
+        let Some(user) = self.service.identify(caller).map_err(CommandResult::Denied)? else { return Ok(None) };
+        let owner = if caller.is_in_session_of_member() { NonZeroU64::MAX } else { user };
+        match *command {
+            Command::Register => Ok(Some(owner)),
+            Command::Request { session, .. } | Command::KeepAlive { session } | Command::Close { session } => {
+                if self.sessions.claim(session, owner) { Ok(Some(owner)) } else { Err(CommandResult::Expired) }
+            }
+        }
+    }
+
+    fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
         if self.sessions.len() >= self.limits.sessions {
             Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }
         self.sessions.register(session, self.log_time);
+        owner.into_iter().for_each(|owner| _ = self.sessions.claim(session, owner));
         CommandResult::Registered { session, ttl: self.sessions.ttl() }
     }
 
@@ -286,6 +326,9 @@ impl<S: Service> Machine<S> {
                     CommandResult::Overloaded
                 }
                 Lookup::New => {
+                    if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
+                        return CommandResult::Denied(denial);
+                    }
                     let at = ApplyContext { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
@@ -401,6 +444,7 @@ impl<S: Service> Machine<S> {
                     let (id, active, mark) = session.head();
                     part.push(PartTag::Session as u8);
                     push_words(part, [id.index.0, u64::from(id.position), active.0, mark.0]);
+                    session.owner.into_iter().for_each(|owner| push_words(part, [owner.get()]));
                     SnapshotStage::Replies(session, mark)
                 });
                 if captured == Captured::End { Captured::Skipped } else { captured }
@@ -475,12 +519,16 @@ impl<S: Service> Machine<S> {
         let Some((tag, rest)) = part.split_first() else { return false };
         match *tag {
             tag if tag == PartTag::Session as u8 => match words(rest) {
-                Some(([index, position, active, mark], [])) => u32::try_from(position).is_ok_and(|position| {
+                Some(([index, position, active, mark], owner)) => u32::try_from(position).is_ok_and(|position| {
                     let id = SessionId { index: Index(index), position };
                     // A client may acknowledge any number, so any mark is valid.
                     id.index <= self.origin.session_index(self.applied)
                         && self.sessions.len() < self.limits.sessions
                         && self.sessions.restore(id, Time(active), Sequence(mark))
+                        && match words(owner) {
+                            Some(([owner], [])) => NonZeroU64::new(owner).is_some_and(|it| self.sessions.claim(id, it)),
+                            _ => owner.is_empty(),
+                        }
                 }),
                 _ => false,
             },

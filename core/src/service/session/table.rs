@@ -11,7 +11,7 @@ use crate::{
     time::{Span, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet};
-use core::ops::Bound;
+use core::{num::NonZeroU64, ops::Bound};
 
 /// The open sessions.
 ///
@@ -33,12 +33,14 @@ pub(super) struct Sessions {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct CapturedSession {
     id: SessionId,
+    pub owner: Option<NonZeroU64>,
     last_active: Time,
     replies: Replies,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Session {
+    owner: Option<NonZeroU64>,
     replies: Replies,
     /// Log time of the last request.
     last_active: Time,
@@ -53,7 +55,9 @@ impl Session {
     }
 
     fn compute_hash(&self, id: SessionId, replies_hash: u64) -> u64 {
-        hash_words([id.index.0, u64::from(id.position), self.last_active.0, self.replies.mark().0, replies_hash])
+        let hash =
+            hash_words([id.index.0, u64::from(id.position), self.last_active.0, self.replies.mark().0, replies_hash]);
+        self.owner.map_or(hash, |owner| hash_words([hash, owner.get()]))
     }
 }
 
@@ -110,7 +114,7 @@ impl Sessions {
     pub fn register(&mut self, id: SessionId, now: Time) {
         self.save_for_snapshot(id);
         let check_at = now + self.ttl;
-        let mut session = Session { replies: Replies::new(), last_active: now, check_at, hash: 0 };
+        let mut session = Session { owner: None, replies: Replies::new(), last_active: now, check_at, hash: 0 };
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_add(session.hash);
         self.expiry_queue.insert((check_at, id));
@@ -125,6 +129,21 @@ impl Sessions {
             self.cached_bytes -= session.replies.shared_bytes();
             self.expiry_queue.remove(&(session.check_at, id));
         }
+    }
+
+    /// Gives a session to `owner`, unless it has an owner. Returns false if it belongs to another one.
+    pub fn claim(&mut self, id: SessionId, owner: NonZeroU64) -> bool {
+        if let Some(present) = self.by_id.get(&id).and_then(|session| session.owner) {
+            return present == owner;
+        }
+        self.save_for_snapshot(id);
+        if let Some(session) = self.by_id.get_mut(&id) {
+            self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
+            session.owner = Some(owner);
+            session.rehash(id);
+            self.hash_sum = self.hash_sum.wrapping_add(session.hash);
+        }
+        true
     }
 
     /// Keeps a session alive. Returns false if it is not open.
@@ -180,8 +199,8 @@ impl Sessions {
         let Some(capture) = &mut self.capture else { return Captured::End };
         let first = |from: Bound<&SessionId>| self.by_id.range((from, Bound::Unbounded)).next();
         let captured = capture.step(first, |id, session| {
-            *copy =
-                Some(CapturedSession { id: *id, last_active: session.last_active, replies: session.replies.clone() });
+            let Session { owner, last_active, replies, .. } = session.clone();
+            *copy = Some(CapturedSession { id: *id, owner, last_active, replies });
         });
         if captured == Captured::End {
             self.capture = None;
@@ -195,7 +214,7 @@ impl Sessions {
             return false;
         }
         let check_at = last_active + self.ttl;
-        let mut session = Session { replies: Replies::new(), last_active, check_at, hash: 0 };
+        let mut session = Session { owner: None, replies: Replies::new(), last_active, check_at, hash: 0 };
         session.replies.acknowledge(mark);
         session.rehash(id);
         self.hash_sum = self.hash_sum.wrapping_add(session.hash);

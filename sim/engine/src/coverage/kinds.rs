@@ -56,7 +56,10 @@ kinds! {
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // its predecessor has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
-    Body { Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin };
+    // A driver handles a login, and simulated clusters have no users.
+    Body {
+        Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
+    } never { Login };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
     ClientResponse {
         Welcome Registered Written Done Read Refused Status Members Report Events Snapshot SnapshotBlock Roster
@@ -65,7 +68,7 @@ kinds! {
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange Full Alarm
-    };
+    } never { Denied };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store never gives the `never` answers while replies stay below their size limit.

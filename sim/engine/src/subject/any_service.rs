@@ -5,6 +5,7 @@ use iosdb_core::{
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
+    rights::{Action, AuthStatus, Denial},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, SERVICE_METHOD_COUNT, Service},
 };
 use iosdb_store::Store;
@@ -118,12 +119,20 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.is_stale_watch(watch))
         }
 
-        fn authorize_read(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-            delegate!(self, service => service.authorize_read(caller, request))
+        fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+            delegate!(self, service => service.authorize(caller, action))
         }
 
-        fn authorize_watch(&self, caller: CallerRef<'_>, watch: &[u8]) -> Result<(), RequestError> {
-            delegate!(self, service => service.authorize_watch(caller, watch))
+        fn identify(&self, caller: CallerRef<'_>) -> Result<Option<std::num::NonZeroU64>, Denial> {
+            delegate!(self, service => service.identify(caller))
+        }
+
+        fn auth_status(&self) -> AuthStatus {
+            delegate!(self, service => service.auth_status())
+        }
+
+        fn set_level(&mut self, level: u32) {
+            delegate!(self, service => service.set_level(level));
         }
 
         fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
