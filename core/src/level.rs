@@ -2,8 +2,8 @@
 //!
 //! | level | adds |
 //! | ---: | --- |
-//! | 1 | everything that this program does |
-//! | 2 | nothing: tests and the simulator use this level to exercise an upgrade |
+//! | 1 | everything else that this program does |
+//! | 2 | users and roles, and the owners of sessions and leases |
 //!
 //! Each member announces in its `Hello` the highest level that its program supports. A leader proposes an entry above
 //! the cluster's level only if every member known to the leader supports the entry's level. A

@@ -34,6 +34,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod auth;
 #[cfg(feature = "files")]
 pub mod files;
 pub mod recipes;

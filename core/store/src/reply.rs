@@ -15,11 +15,13 @@
 //!          09  lease u64  ttl u64  left u64  key*              a lease
 //!          0a  more u8  lease u64 *                            ids of leases
 //!          0b                                                  done, without a result
+//!          0c  byte*                                           the reply to a request about users
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
 //! `*` marks a list. A list inside an outcome is prefixed with its length in bytes (u32).
 
 use super::{
+    auth::{AuthError, AuthReply},
     codec::{Codec, Cursor, List, push_bytes, push_words},
     limits::WorkLimits,
 };
@@ -123,6 +125,7 @@ pub enum OperationReply<'a> {
     },
     /// The operation was executed and has no result, such as a revocation, a compaction or raising the revision.
     Done,
+    Auth(AuthReply),
 }
 
 /// Keys that were found or deleted.
@@ -295,6 +298,7 @@ const REFRESHED: u8 = 8;
 const LEASE: u8 = 9;
 const LEASES: u8 = 10;
 const DONE: u8 = 11;
+const AUTH: u8 = 12;
 
 impl<'a> Reply<'a> {
     /// Decodes a reply. Keys and values are slices of `bytes`.
@@ -307,6 +311,18 @@ impl<'a> Reply<'a> {
             _ => None,
         };
         reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
+    }
+}
+
+impl AuthReply {
+    /// Decodes the store's reply. Returns `None` if it does not answer an [`AuthRequest`].
+    pub fn from_reply(reply: &[u8]) -> Option<Result<Self, AuthError>> {
+        let Ok(Reply::Outcomes(mut outcomes)) = Reply::decode(reply) else { return None };
+        match outcomes.pop()? {
+            OperationReply::Auth(AuthReply::Failed(error)) => Some(Err(error)),
+            OperationReply::Auth(reply) => Some(Ok(reply)),
+            _ => None,
+        }
     }
 }
 
@@ -360,6 +376,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
         },
         LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
         DONE => OperationReply::Done,
+        AUTH => OperationReply::Auth(AuthReply::decode(from)?),
         _ => return None,
     })
 }
@@ -476,6 +493,11 @@ impl<'a> Writer<'a> {
     pub fn granted(&mut self, lease: LeaseId, ttl: Span) {
         self.out.push(GRANTED);
         push_words(self.out, [lease.0, ttl.0]);
+    }
+
+    pub fn auth(&mut self, result: Result<AuthReply, AuthError>) {
+        self.out.push(AUTH);
+        result.unwrap_or_else(AuthReply::Failed).encode(self.out);
     }
 
     pub fn done(&mut self) {

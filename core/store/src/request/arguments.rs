@@ -2,7 +2,7 @@
 
 use crate::codec::{Codec, Cursor, push_bytes, push_words};
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, Revision};
+use iosdb_core::{LeaseId, Revision, service::KeyRange};
 
 /// A key, or an interval of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,6 +60,29 @@ impl<'a> Keys<'a> {
             Keys::Between(first, end) if end.len() > first.len() => end,
             _ => self.first(),
         }
+    }
+}
+
+impl crate::auth::Permission {
+    pub fn keys(&self) -> Keys<'_> {
+        match (&self.key[..], &self.end[..]) {
+            // etcd has no empty key, so this is its way to write all keys.
+            (b"\0", b"\0") => Keys::ALL,
+            (key, b"") => Keys::One(key),
+            (key, b"\0") => Keys::From(key),
+            (key, end) => Keys::Between(key, end),
+        }
+    }
+}
+
+impl From<Keys<'_>> for KeyRange {
+    fn from(keys: Keys<'_>) -> Self {
+        let end = match keys {
+            Keys::One(key) => Some([key, b"\0"].concat()),
+            Keys::Between(_, end) => Some(end.to_vec()),
+            Keys::From(_) => None,
+        };
+        KeyRange { first: keys.first().to_vec(), end }
     }
 }
 

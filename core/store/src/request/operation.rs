@@ -18,6 +18,7 @@
 //!            0d  revision u64                                raise the revision
 //!            0e                                              allow rewrites
 //!            0f  member u64  kind u8  active u8              raise or clear an alarm
+//!            11  list of bytes                               a request about users
 //! keys       00 key | 01 from to | 02 from
 //! compare    keys  relation u8  target u8  (value | u64)
 //! ```
@@ -25,7 +26,10 @@
 //! which optional fields follow.
 
 use super::{Compare, Keys, Part, Put, PutLease, Range, arguments::flags};
-use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words};
+use crate::{
+    auth::AuthRequest,
+    codec::{Codec, Cursor, List, push_bytes, push_numbers, push_words},
+};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm};
 
@@ -104,6 +108,8 @@ pub enum Operation<'a> {
         alarm: Alarm,
         is_active: bool,
     },
+    /// Reads or changes users, roles or tokens. The revision does not change.
+    Auth(AuthRequest<'a>),
 }
 
 impl<'a> Operation<'a> {
@@ -129,6 +135,12 @@ impl<'a> Operation<'a> {
         Operation::Range(Range { part: Part::Count, ..Range::new(keys) })
     }
 
+    /// The first operation of a request, if it is about users.
+    #[inline]
+    pub fn auth_of(request: &'a [u8]) -> Option<AuthRequest<'a>> {
+        AuthRequest::decode(&mut Cursor::new(request.strip_prefix(&[AUTH])?))
+    }
+
     /// Whether the operation can change the store.
     pub fn writes(&self) -> bool {
         match self {
@@ -136,6 +148,7 @@ impl<'a> Operation<'a> {
             Operation::If { then, otherwise, .. } => {
                 [then, otherwise].iter().any(|list| list.into_iter().flatten().any(|operation| operation.writes()))
             }
+            Operation::Auth(request) => request.writes(),
             _ => true,
         }
     }
@@ -159,6 +172,7 @@ impl<'a> Operation<'a> {
             Operation::AllowRewrites => "permission to rewrite",
             Operation::AllowLarge => "permission to be large",
             Operation::Alarm { .. } => "change of an alarm",
+            Operation::Auth(_) => "request about users",
         }
     }
 
@@ -178,7 +192,7 @@ impl<'a> Operation<'a> {
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{
-            Alarm, AllowLarge, AllowRewrites, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential,
+            Alarm, AllowLarge, AllowRewrites, Auth, Compact, Delete, Grant, If, Increment, Leases, Put, PutSequential,
             RaiseRevision, Range, Refresh, Revoke, ShowLease,
         };
         match *self {
@@ -187,7 +201,7 @@ impl<'a> Operation<'a> {
             // The key of a sequential put is new, and is not known until the put is executed.
             Range(_) | Delete { .. } | PutSequential { .. } | If { .. } | AllowRewrites | AllowLarge => None,
             Grant { .. } | Refresh { .. } | Revoke { .. } | ShowLease { .. } | Leases { .. } => None,
-            Compact { .. } | RaiseRevision { .. } | Alarm { .. } => None,
+            Compact { .. } | RaiseRevision { .. } | Alarm { .. } | Auth(_) => None,
         }
     }
 
@@ -203,7 +217,7 @@ impl<'a> Operation<'a> {
     /// Whether the operation must be the only one in its request, because it concerns the store as a whole rather than
     /// keys.
     pub(super) fn must_be_alone(&self) -> bool {
-        use Operation::{Alarm, Compact, Grant, Leases, RaiseRevision, Refresh, Revoke, ShowLease};
+        use Operation::{Alarm, Auth, Compact, Grant, Leases, RaiseRevision, Refresh, Revoke, ShowLease};
         matches!(
             self,
             Grant { .. }
@@ -214,7 +228,15 @@ impl<'a> Operation<'a> {
                 | Compact { .. }
                 | RaiseRevision { .. }
                 | Alarm { .. }
+                | Auth(_)
         )
+    }
+}
+
+impl AuthRequest<'_> {
+    /// The request of the store that has only this operation.
+    pub fn to_bytes(self) -> bytes::Bytes {
+        crate::encode_list(&[Operation::Auth(self)]).into()
     }
 }
 
@@ -234,6 +256,7 @@ const RAISE_REVISION: u8 = 13;
 const ALLOW_REWRITES: u8 = 14;
 const ALARM: u8 = 15;
 const ALLOW_LARGE: u8 = 16;
+const AUTH: u8 = 17;
 
 mod delete_flags {
     pub const LIMIT: u8 = 1;
@@ -293,6 +316,10 @@ impl<'a> Codec<'a> for Operation<'a> {
             Operation::RaiseRevision { revision } => push_numbers(out, RAISE_REVISION, [revision.0]),
             Operation::AllowRewrites => out.push(ALLOW_REWRITES),
             Operation::AllowLarge => out.push(ALLOW_LARGE),
+            Operation::Auth(request) => {
+                out.push(AUTH);
+                request.encode(out);
+            }
             Operation::Alarm { alarm, is_active } => {
                 out.push(ALARM);
                 alarm.encode(out);
@@ -330,6 +357,7 @@ impl<'a> Codec<'a> for Operation<'a> {
             RAISE_REVISION => Operation::RaiseRevision { revision: Revision(from.u64()?) },
             ALLOW_REWRITES => Operation::AllowRewrites,
             ALLOW_LARGE => Operation::AllowLarge,
+            AUTH => Operation::Auth(AuthRequest::decode(from)?),
             ALARM => Operation::Alarm { alarm: Alarm::decode(from)?, is_active: from.flag()? },
             _ => return None,
         })

@@ -127,6 +127,7 @@ impl Store {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
                 }
+                Operation::Auth(request) => self.manage_users(execution.at, request, writer)?,
                 read => self.read(read, Pagination::Forbidden, writer)?,
             }
         }
@@ -281,6 +282,16 @@ impl Store {
         Some(())
     }
 
+    /// Below the level of users, the reply is that of an older program, which cannot decode the request.
+    fn manage_users(
+        &mut self,
+        at: &ApplyContext,
+        request: crate::auth::AuthRequest<'_>,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
+        self.users.is_available().then(|| writer.auth(self.users.execute(request, at))).ok_or(ExecutionError::Malformed)
+    }
+
     // ---- Leases.
 
     fn grant(
@@ -296,6 +307,7 @@ impl Store {
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
+        self.users.own(lease, execution.at.caller);
         writer.granted(lease, ttl);
         Ok(())
     }
@@ -327,6 +339,7 @@ impl Store {
     /// Removes a lease and deletes its keys. Returns the number of keys.
     fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
         let keys = self.leases.remove(lease).unwrap_or_default();
+        self.users.set_owner(lease, None);
         let count = keys.len();
         for key in keys {
             let entry = self.remove(&key).expect("a key of a lease exists");

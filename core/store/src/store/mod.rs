@@ -13,24 +13,28 @@ mod quota;
 mod read;
 mod restore;
 mod snapshot;
+mod users;
 
 pub use leases::{TTL_MAX, TTL_MIN};
 pub(crate) use snapshot::{is_change, is_head};
 
 use crate::{
-    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits, is_refresh,
+    Keys, List, Metadata, Operation, Pair, Range, Watch, WorkLimits,
+    auth::NEEDS_UPGRADE,
+    is_refresh,
     reply::{self, Writer},
     request,
 };
 use alloc::{boxed::Box, collections::BTreeSet, string::ToString, vec::Vec};
-use core::mem;
+use core::{mem, num::NonZeroU64};
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time,
+    CallerRef, Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Span, Time, USERS_LEVEL,
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
+    rights::{Action, AuthStatus, Denial},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
 };
 use key::Key;
@@ -104,6 +108,7 @@ pub struct Store {
     reserved_bytes: u64,
     /// The alarms that operators have raised, at most [`ALARMS_MAX`].
     alarms: BTreeSet<Alarm>,
+    users: users::Users,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
 }
 
@@ -163,6 +168,7 @@ impl Store {
             bytes: 0,
             reserved_bytes: 0,
             alarms: BTreeSet::new(),
+            users: users::Users::default(),
             snapshot_progress: None,
         }
     }
@@ -257,6 +263,25 @@ impl Service for Store {
         self.history_bytes = configuration.history_bytes();
     }
 
+    fn set_level(&mut self, level: u32) {
+        self.users.has_level = level >= USERS_LEVEL;
+    }
+
+    #[inline]
+    fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        self.check_rights(caller, action)
+    }
+
+    #[inline]
+    fn identify(&self, caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
+        self.users.identify(caller)
+    }
+
+    #[inline]
+    fn auth_status(&self) -> AuthStatus {
+        self.users.status
+    }
+
     fn revision(&self) -> Revision {
         self.revision
     }
@@ -264,12 +289,13 @@ impl Service for Store {
     fn advance(&mut self, at: &ApplyContext) {
         self.log_time = at.log_time;
         self.expire_leases();
+        self.users.expire_tokens(at.log_time);
     }
 
     fn next_expiry(&self) -> Option<Time> {
         // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
         // number of leases.
-        self.leases.next_expiry().map(|end| end.max(self.log_time))
+        Time::earlier(self.leases.next_expiry(), self.users.next_expiry()).map(|end| end.max(self.log_time))
     }
 
     fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
@@ -299,7 +325,8 @@ impl Service for Store {
     }
 
     fn query_cost(&self, request: &[u8]) -> usize {
-        let is_short = |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }));
+        let is_short =
+            |operation| matches!(operation, Operation::Range(Range { keys: Keys::One(_), .. }) | Operation::Auth(_));
         if List::new(request).items().all(is_short) { 0 } else { self.len() }
     }
 
@@ -308,6 +335,12 @@ impl Service for Store {
         let required_access = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
         if access == Access::Read && required_access == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
+        }
+        if Operation::auth_of(request).is_some_and(|it| it == crate::auth::AuthRequest::Enable) {
+            return Err(RequestError::Invalid("this version cannot turn authentication on".to_string()));
+        }
+        if access == Access::Write && !self.users.is_available() && Operation::auth_of(request).is_some() {
+            return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
         }
         self.check_sizes(List::new(request))?;
         self.check_alarms(List::new(request))?;
@@ -323,12 +356,7 @@ impl Service for Store {
             return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
         };
         check_length(self.limits.key_bytes_max, keys.longest_bound())?;
-        let end = match keys {
-            Keys::One(key) => Some([key, b"\0"].concat()),
-            Keys::Between(_, end) => Some(end.to_vec()),
-            Keys::From(_) => None,
-        };
-        Ok(KeyRange { first: keys.first().to_vec(), end })
+        Ok(keys.into())
     }
 
     fn is_stale_watch(&self, watch: &[u8]) -> bool {
@@ -390,6 +418,7 @@ impl Service for Store {
     fn fingerprint(&self) -> u64 {
         let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
         let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
+        let state = self.users.hash_with(state);
         self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
     }
 
@@ -408,6 +437,7 @@ impl Service for Store {
         let has_snapshot = self.snapshot_progress.is_some();
         let attached = entries().map(|(key, entry)| (entry.metadata.lease, key));
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
+        self.users.audit(has_snapshot, |lease| self.leases.exists(lease))?;
         self.history.audit(has_snapshot)
     }
 

@@ -145,7 +145,8 @@ fn forbids(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
     operations.items().any(|operation| match operation {
         Operation::If { then, otherwise, .. } => forbids(kind, then) || forbids(kind, otherwise),
         Operation::PutSequential { .. } | Operation::Grant { .. } => true,
-        Operation::Alarm { .. } | Operation::Refresh { .. } => false,
+        // Without a login, nobody could clear the alarm.
+        Operation::Alarm { .. } | Operation::Refresh { .. } | Operation::Auth(_) => false,
         other => other.written_key().is_some() || kind == AlarmKind::Corrupt && other.writes(),
     })
 }

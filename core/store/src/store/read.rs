@@ -64,6 +64,10 @@ impl Store {
                 writer.leases(self.leases.ids_from(from, self.log_time));
                 Ok(())
             }
+            Operation::Auth(request) => {
+                writer.auth(self.users.query(request, self.log_time));
+                Ok(())
+            }
             _ => Err(ExecutionError::Malformed),
         }
     }

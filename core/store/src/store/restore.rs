@@ -13,20 +13,23 @@ impl Store {
         self.leases.ids_from(LeaseId::NONE, self.log_time)
     }
 
-    /// Drops the history, the alarms, and the expired leases with their keys. With [`RestoredLeases::Drop`], all leases
-    /// count as expired. Returns the larger of the revision and the lease id counter.
+    /// Drops the history, the alarms, the tokens, and the expired leases with their keys. With
+    /// [`RestoredLeases::Drop`], all leases count as expired. Returns the larger of the revision and the lease id
+    /// counter.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
         // A backup has no history, but its entries still hold history positions. New changes must not reuse them.
         let positions = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
         let next_position = positions.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
         let expiry_cutoff = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
         while let Some(lease) = self.leases.next_expired(expiry_cutoff) {
+            self.users.set_owner(lease, None);
             for key in self.leases.remove(lease).unwrap_or_default() {
                 self.remove(&key);
             }
         }
         self.history = History::new(Position(next_position), self.revision);
         self.alarms.clear();
+        self.users.forget_tokens();
         self.revision.0.max(self.leases.id_counter)
     }
 
@@ -41,6 +44,8 @@ impl Store {
         for (old, lease) in old_ids.into_iter().zip(new_ids) {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("the lease has not expired");
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
+            let owner = self.users.set_owner(old, None);
+            self.users.set_owner(lease, owner);
             for key in self.leases.remove(old).unwrap_or_default() {
                 let Entry { value, metadata, change, .. } =
                     self.entries.get(key.as_slice()).expect("an attached key exists").clone();

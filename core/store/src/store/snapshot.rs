@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
+//! users   40 to 44, if there ever was a user or role: see [`super::users`]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  key  created  modified  version  lease  change  value                         in the order of keys
 //! change  03  revision  is_deletion u8  key  existed u8  [previous entry, without its key]        oldest first
@@ -64,6 +65,7 @@ impl Store {
     pub(super) fn begin_snapshot(&mut self) {
         self.leases.snapshot_begin();
         self.history.snapshot_begin();
+        self.users.capture(true);
         let mut head = Vec::from([HEAD]);
         let first = self.history.first();
         push_words(&mut head, [self.revision.0, self.log_time.0, self.history.compacted().0, first.0]);
@@ -80,6 +82,9 @@ impl Store {
         if let Some(head) = snapshot_progress.head.take() {
             part.extend_from_slice(&head);
             return Captured::Taken;
+        }
+        if let Some(captured) = self.users.snapshot_next(part) {
+            return captured;
         }
         let (captured, next) = match snapshot_progress.stage {
             SnapshotStage::Leases => {
@@ -116,6 +121,7 @@ impl Store {
         self.snapshot_progress = None;
         self.leases.snapshot_end();
         self.history.snapshot_end();
+        self.users.capture(false);
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -165,7 +171,7 @@ impl Store {
                 let is_valid = part.is_empty() && revision <= self.revision;
                 (is_valid && self.history.restore(revision, Key::new(key), before, is_deletion)).then_some(())
             }
-            _ => None,
+            tag => self.users.restore(tag, part.rest()),
         }
     }
 }

@@ -93,6 +93,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
         }
         OperationReply::Leases { leases, more } => format!("{:?} {more}", leases.items().collect::<Vec<_>>()),
         OperationReply::Done => String::from("done"),
+        OperationReply::Auth(reply) => format!("{reply:?}"),
     }
 }
 

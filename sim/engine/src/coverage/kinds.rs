@@ -76,7 +76,7 @@ kinds! {
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
         AllowRewrites AllowLarge Alarm
-    };
+    } never { Auth };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };
@@ -91,7 +91,8 @@ kinds! {
         NestedTransaction GrantWithId GrantWithoutId ShowLeaseKeys LeasesFrom AlarmRaised AlarmCleared WatchPrevious
         WatchNoPuts WatchNoDeletes WatchStale
     };
-    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done };
+    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done }
+        never { Auth };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge

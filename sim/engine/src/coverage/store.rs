@@ -92,6 +92,7 @@ impl Coverage {
             | Operation::Compact { revision: _ }
             | Operation::RaiseRevision { revision: _ }
             | Operation::AllowLarge
+            | Operation::Auth(_)
             | Operation::AllowRewrites => {}
         }
     }

@@ -93,6 +93,7 @@ fn is_forbidden(kind: AlarmKind, operations: List<'_, Operation<'_>>) -> bool {
         | Operation::ShowLease { .. }
         | Operation::Leases { .. }
         | Operation::Refresh { .. }
+        | Operation::Auth(_)
         | Operation::Alarm { .. } => false,
     })
 }

@@ -115,6 +115,7 @@ impl<'a> Execution<'a> {
             Operation::AllowLarge => {
                 _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
             }
+            Operation::Auth(_) => unreachable!("the clients of the model have no users"),
             Operation::Alarm { alarm, is_active: true } => _ = self.state.alarms.insert(alarm),
             Operation::Alarm { alarm, is_active: false } => _ = self.state.alarms.remove(&alarm),
         }

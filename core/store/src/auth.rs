@@ -1,0 +1,252 @@
+//! The requests and replies about users, roles and tokens. The model is that of etcd.
+//!
+//! The store never sees a password or a token, only their hashes. All three enums are in logs, so new variants go last.
+
+use crate::codec::{Codec, Cursor, push_bytes};
+use alloc::{string::String, vec::Vec};
+use core::fmt;
+use iosdb_core::{
+    Caller, Index, Span, Time,
+    rights::{AuthStatus, Right},
+};
+use serde::{Deserialize, Serialize};
+
+/// The user that must exist while authentication is on, and the role that may do everything.
+pub const ROOT: &str = "root";
+/// The roles that need not be created. Their prefix keeps a script for etcd from granting one by accident.
+pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
+    (ROOT, Right::Root),
+    ("ios:monitor", Right::Monitor),
+    ("ios:backup", Right::Backup),
+    ("ios:operator", Right::Operate),
+];
+/// A token ends this long after it was issued or renewed, in log time.
+pub const TOKEN_TTL: Span = Span::secs(600);
+/// Why a member refuses these requests while older programs may be in its cluster.
+pub const NEEDS_UPGRADE: &str = "users need a cluster of level 2; `ios cluster upgrade` raises the level";
+
+/// The limit for the number of users, and for that of roles.
+pub(crate) const NAMES_MAX: usize = 4096;
+pub(crate) const ROLES_OF_USER_MAX: usize = 64;
+pub(crate) const PERMISSIONS_OF_ROLE_MAX: usize = 1000;
+/// The longest key of a permission, and the longest hash of a password.
+pub(crate) const FIELD_BYTES_MAX: usize = 1024;
+/// The limit for the encoded size of all roles.
+pub(crate) const ROLE_BYTES_MAX: usize = 16 << 20;
+
+/// The SHA-256 hash of a token.
+pub type TokenHash = [u8; 32];
+
+/// What a permission allows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Allow {
+    Read,
+    Write,
+    ReadWrite,
+}
+
+/// The right to a key or an interval, in etcd's form: an empty `end` means only `key`, and `\0` all keys from `key` on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Permission {
+    pub key: Vec<u8>,
+    pub end: Vec<u8>,
+    pub allow: Allow,
+}
+
+/// An operation on users, roles or tokens. A `password` is a hash; a user without one needs a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AuthRequest<'a> {
+    Enable,
+    Disable,
+    Status,
+    AddUser {
+        name: &'a str,
+        password: Option<&'a str>,
+    },
+    DeleteUser {
+        name: &'a str,
+    },
+    /// Also ends the user's tokens and logins.
+    SetPassword {
+        name: &'a str,
+        password: Option<&'a str>,
+    },
+    GrantRole {
+        user: &'a str,
+        role: &'a str,
+    },
+    RevokeRole {
+        user: &'a str,
+        role: &'a str,
+    },
+    /// Returns the names of the user's roles.
+    ShowUser {
+        name: &'a str,
+    },
+    Users,
+    AddRole {
+        name: &'a str,
+    },
+    DeleteRole {
+        name: &'a str,
+    },
+    /// Adds a [`Permission`], or replaces the one with the same keys.
+    GrantPermission {
+        role: &'a str,
+        key: &'a [u8],
+        end: &'a [u8],
+        allow: Allow,
+    },
+    RevokePermission {
+        role: &'a str,
+        key: &'a [u8],
+        end: &'a [u8],
+    },
+    ShowRole {
+        name: &'a str,
+    },
+    Roles,
+    /// Does nothing, but needs this right.
+    Check(Right),
+    /// Returns the hash of a password. Only a member may send this request and the following ones.
+    PasswordOf {
+        name: &'a str,
+    },
+    /// Fails unless the user's password still has the `version` that was verified.
+    IssueToken {
+        name: &'a str,
+        version: u64,
+        hash: TokenHash,
+    },
+    RenewToken {
+        hash: TokenHash,
+    },
+    ShowToken {
+        hash: TokenHash,
+    },
+}
+
+impl AuthRequest<'_> {
+    pub fn writes(&self) -> bool {
+        use AuthRequest::{Check, PasswordOf, Roles, ShowRole, ShowToken, ShowUser, Status, Users};
+        !matches!(
+            self,
+            Status
+                | ShowUser { .. }
+                | Users
+                | ShowRole { .. }
+                | Roles
+                | Check(_)
+                | PasswordOf { .. }
+                | ShowToken { .. }
+        )
+    }
+}
+
+/// The result of an [`AuthRequest`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AuthReply {
+    Done,
+    Status(AuthStatus),
+    /// The names of users or roles, in order.
+    Names(Vec<String>),
+    Permissions(Vec<Permission>),
+    Password {
+        hash: Option<String>,
+        version: u64,
+    },
+    /// Members that have applied this index know the token.
+    Issued(Index),
+    /// The token is valid until the log time `end`, while the password has this `version`.
+    Token {
+        user: String,
+        version: u64,
+        end: Time,
+    },
+    Failed(AuthError),
+}
+
+/// The reason why an [`AuthRequest`] has changed nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AuthError {
+    NotEnabled,
+    NoRootUser,
+    NoRootRole,
+    /// While authentication is on, `root` keeps its user and its role.
+    RootIsNeeded,
+    UserExists,
+    UserNotFound,
+    RoleExists,
+    RoleNotFound,
+    RoleNotGranted,
+    PermissionNotGranted,
+    BuiltInRole,
+    InvalidName,
+    InvalidRange,
+    /// The token does not exist, or the password has changed.
+    InvalidToken,
+    TooLarge,
+}
+
+impl fmt::Display for AuthError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotEnabled => "authentication is off; `ios auth enable` turns it on",
+            Self::NoRootUser => "there is no user root; `ios user add root` adds it",
+            Self::NoRootRole => "the user root lacks the role root; `ios user grant root root` grants it",
+            Self::RootIsNeeded => "while authentication is on, the user root must exist and have the role root",
+            Self::UserExists => "the user exists already",
+            Self::UserNotFound => "there is no such user; see `ios user list`",
+            Self::RoleExists => "the role exists already",
+            Self::RoleNotFound => "there is no such role; see `ios role list`",
+            Self::RoleNotGranted => "the user does not have this role",
+            Self::PermissionNotGranted => "the role has no permission with exactly these keys",
+            Self::BuiltInRole => "roles whose names begin with `ios:` are built in, and cannot be changed",
+            Self::InvalidName => {
+                return write!(f, "a name has 1 to {} bytes, and no control characters", Caller::USER_MAX);
+            }
+            Self::InvalidRange => "the key of a permission must not be empty, and must be below its end",
+            Self::InvalidToken => "the token or password is no longer valid",
+            Self::TooLarge => {
+                return write!(
+                    f,
+                    "a limit is reached: {NAMES_MAX} users, {NAMES_MAX} roles of {} MiB together, {ROLES_OF_USER_MAX} \
+                     roles of a user, {PERMISSIONS_OF_ROLE_MAX} permissions of a role, \
+                     {FIELD_BYTES_MAX} bytes of a key",
+                    ROLE_BYTES_MAX >> 20
+                );
+            }
+        })
+    }
+}
+
+pub(crate) fn to_bytes(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("plain values encode")
+}
+
+/// Returns `None` unless the bytes are exactly the encoding of a value.
+pub(crate) fn from_bytes<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
+    postcard::from_bytes(bytes).ok().filter(|value| to_bytes(value) == bytes)
+}
+
+impl<'a> Codec<'a> for AuthRequest<'a> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, &to_bytes(self));
+    }
+
+    #[cold]
+    fn decode(from: &mut Cursor<'a>) -> Option<Self> {
+        from_bytes(from.bytes()?)
+    }
+}
+
+impl Codec<'_> for AuthReply {
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_bytes(out, &to_bytes(self));
+    }
+
+    #[cold]
+    fn decode(from: &mut Cursor<'_>) -> Option<Self> {
+        from_bytes(from.bytes()?)
+    }
+}

@@ -1,0 +1,189 @@
+//! The authorizer: a pure function of the state, the caller and what the caller wants to do.
+//!
+//! A request needs the rights of all its operations, in both branches of each transaction, so the verdict does not
+//! depend on any value. The matches have no wildcards: a new operation does not compile without a rule.
+
+use super::{
+    User, Users,
+    roles::{Intervals, Role, covers},
+};
+use crate::{
+    Keys, List, Operation, Put, PutLease, Store, Watch,
+    auth::{AuthRequest, BUILT_IN_ROLES, ROOT},
+};
+use alloc::{collections::BTreeSet, vec::Vec};
+use core::num::NonZeroU64;
+use iosdb_core::{
+    CallerRef, LeaseId, Principal,
+    rights::{Action, Denial, Right},
+};
+
+impl Users {
+    /// The user of a caller, or `None` for a member.
+    fn user_of<'c>(&self, caller: CallerRef<'c>) -> Result<Option<(&'c str, &User)>, Denial> {
+        match caller.principal() {
+            Principal::Nobody => Err(Denial::NoUser),
+            Principal::Rejected => Err(Denial::Credentials),
+            Principal::Member => Ok(None),
+            Principal::Certified(name) => Ok(Some((name, self.users.get(name).ok_or(Denial::Forbidden)?))),
+            Principal::LoggedIn { name, version } => {
+                let user = self.users.get(name).filter(|user| user.version == version);
+                Ok(Some((name, user.ok_or(Denial::Credentials)?)))
+            }
+        }
+    }
+
+    /// See [`Service::identify`](iosdb_core::service::Service::identify).
+    #[inline]
+    pub fn identify(&self, caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
+        const MEMBER_ID: NonZeroU64 = NonZeroU64::new(u64::MAX - 1).expect("it is not zero");
+        if !self.status.is_enabled {
+            return Ok(None);
+        }
+        Ok(Some(self.user_of(caller)?.map_or(MEMBER_ID, |(_, user)| user.id)))
+    }
+}
+
+/// The operation of a request, if it is about users. Such an operation is alone in its request.
+#[inline]
+fn auth_request(action: Action<'_>) -> Option<AuthRequest<'_>> {
+    if let Action::Request(request) = action { Operation::auth_of(request) } else { None }
+}
+
+fn is_for_members(request: AuthRequest<'_>) -> bool {
+    use AuthRequest::{IssueToken, PasswordOf, RenewToken, ShowToken};
+    matches!(request, PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. })
+}
+
+impl Store {
+    #[inline]
+    pub(in crate::store) fn check_rights(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        let is_allowed = if self.users.is_available() && auth_request(action).is_some_and(is_for_members) {
+            caller.principal() == Principal::Member
+        } else {
+            !self.users.status.is_enabled || self.allows(caller, action)?
+        };
+        if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
+    }
+
+    fn allows(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<bool, Denial> {
+        let Some((name, user)) = self.users.user_of(caller)? else { return Ok(allows_member(action)) };
+        if user.roles.contains(ROOT) {
+            return Ok(true);
+        }
+        let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
+        let mut check = Check { store: self, name, user, roles, checked_leases: BTreeSet::new() };
+        Ok(match action {
+            Action::Request(request) => check.all(List::new(request)),
+            Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.reads(watch.keys)),
+            Action::Use(right) => check.has(right),
+        })
+    }
+}
+
+/// A member compacts the history, and keeps the sessions of its gateway. It reads no keys.
+fn allows_member(action: Action<'_>) -> bool {
+    match action {
+        Action::Request(request) => {
+            List::new(request).into_iter().all(|it| matches!(it, Some(Operation::Compact { .. })))
+        }
+        Action::Watch(_) => false,
+        Action::Use(right) => right == Right::User,
+    }
+}
+
+/// The check of one request of a user who lacks the role `root`.
+struct Check<'s> {
+    store: &'s Store,
+    name: &'s str,
+    user: &'s User,
+    roles: Vec<&'s Role>,
+    /// The leases without an owner whose keys are all writable. A request may name each of them many times.
+    checked_leases: BTreeSet<LeaseId>,
+}
+
+impl<'s> Check<'s> {
+    fn all(&mut self, operations: List<'_, Operation<'_>>) -> bool {
+        operations.into_iter().all(|operation| operation.is_some_and(|operation| self.one(operation)))
+    }
+
+    fn one(&mut self, operation: Operation<'_>) -> bool {
+        match operation {
+            Operation::Range(range) => self.reads(range.keys),
+            Operation::Put(Put { key, value: _, lease, previous }) => {
+                let may_attach = match lease {
+                    PutLease::To(lease) => self.uses(lease),
+                    PutLease::Keep => true,
+                };
+                may_attach && self.writes(Keys::One(key)) && (!previous || self.reads(Keys::One(key)))
+            }
+            // With a limit, the reply names the next key.
+            Operation::Delete { keys, limit, previous } => {
+                self.writes(keys) && (!previous && limit == u32::MAX || self.reads(keys))
+            }
+            Operation::Increment { key, by: _ } => self.writes(Keys::One(key)) && self.reads(Keys::One(key)),
+            Operation::PutSequential { prefix, value: _, lease } => {
+                self.writes(Keys::with_prefix(prefix, b"", &mut Vec::new())) && self.uses(lease)
+            }
+            Operation::If { compares, then, otherwise } => {
+                compares.into_iter().all(|compare| compare.is_some_and(|compare| self.reads(compare.keys)))
+                    && self.all(then)
+                    && self.all(otherwise)
+            }
+            Operation::Refresh { leases } => leases.into_iter().all(|lease| lease.is_some_and(|it| self.uses(it))),
+            Operation::Revoke { lease } => self.uses(lease) && self.keys_of(lease).all(|key| self.writes(key)),
+            Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
+            Operation::Leases { from: _ } => self.reads(Keys::ALL),
+            Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
+            Operation::Alarm { .. } => self.has(Right::Operate),
+            Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
+            Operation::Auth(request) => self.manages(request),
+        }
+    }
+
+    fn manages(&self, request: AuthRequest<'_>) -> bool {
+        use AuthRequest::*;
+        match request {
+            Status => true,
+            Check(right) => self.has(right),
+            ShowUser { name } => name == self.name,
+            ShowRole { name } => self.user.roles.contains(name),
+            Enable | Disable | Users | Roles => false,
+            AddUser { .. } | DeleteUser { .. } | SetPassword { .. } | GrantRole { .. } | RevokeRole { .. } => false,
+            AddRole { .. } | DeleteRole { .. } | GrantPermission { .. } | RevokePermission { .. } => false,
+            PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. } => false,
+        }
+    }
+
+    fn has(&self, right: Right) -> bool {
+        let gives = |given| given == right || right == Right::Monitor;
+        right == Right::User
+            || BUILT_IN_ROLES.iter().any(|(role, given)| gives(*given) && self.user.roles.contains(*role))
+    }
+
+    fn reads(&self, keys: Keys<'_>) -> bool {
+        self.covers(|role| &role.readable, keys)
+    }
+
+    fn writes(&self, keys: Keys<'_>) -> bool {
+        self.covers(|role| &role.writable, keys)
+    }
+
+    fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
+        covers(self.roles.iter().map(|role| intervals(role)), keys)
+    }
+
+    /// Whether the user may refresh or revoke a lease, or attach a key to it. A lease without an owner follows the rule
+    /// of etcd. One that does not exist has no keys, and the operation then fails by itself.
+    fn uses(&mut self, lease: LeaseId) -> bool {
+        match self.store.users.owners.get(&lease.0) {
+            Some(owner) => *owner == self.user.id,
+            None if !self.store.leases.exists(lease) => true,
+            None => !self.checked_leases.insert(lease) || self.keys_of(lease).all(|key| self.writes(key)),
+        }
+    }
+
+    fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = Keys<'s>> + use<'s> {
+        self.store.leases.keys(lease).map(|key| Keys::One(key.as_slice()))
+    }
+}

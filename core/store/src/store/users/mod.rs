@@ -1,0 +1,148 @@
+//! Users, roles, tokens and the owners of leases, as replicated state. [`authorize`] decides what a caller may do.
+//!
+//! Until the first user or role is added, this state adds nothing to snapshots or to the hash.
+
+mod authorize;
+mod manage;
+mod roles;
+mod table;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use crate::auth::{from_bytes, to_bytes};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use core::num::NonZeroU64;
+use iosdb_core::{
+    CallerRef, LeaseId, Time,
+    audit::{self, AuditResult},
+    rights::AuthStatus,
+    service::{Captured, SNAPSHOT_COUNTER_MAX, hash_words},
+};
+use roles::Role;
+use serde::{Deserialize, Serialize};
+use table::Table;
+use tokens::Tokens;
+
+// The first bytes of the parts of a snapshot.
+const STATUS: u8 = 64;
+const USER: u8 = 65;
+const ROLE: u8 = 66;
+const TOKEN: u8 = 67;
+const OWNER: u8 = 68;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct User {
+    /// The revision that added the user. A later user with the same name inherits no lease and no session.
+    id: NonZeroU64,
+    password: Option<String>,
+    /// The revision that set the password.
+    version: u64,
+    roles: BTreeSet<String>,
+}
+
+/// While `status.is_enabled`, the user `root` exists and has the role `root`. Each lease in `owners` exists.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Users {
+    pub status: AuthStatus,
+    /// Whether all members understand requests about users.
+    pub has_level: bool,
+    users: Table<String, User, USER>,
+    roles: Table<String, Role, ROLE>,
+    tokens: Tokens,
+    /// The id of the user who has granted each lease. A lease from a time without authentication has none.
+    owners: Table<u64, NonZeroU64, OWNER>,
+    /// The status at the start of the snapshot in progress, until it is written.
+    captured_status: Option<AuthStatus>,
+}
+
+impl Users {
+    /// Whether requests about users are executed. A restored cluster has the first level, and may still have users.
+    pub fn is_available(&self) -> bool {
+        self.has_level || self.status.revision > 0
+    }
+
+    pub fn hash_with(&self, state: u64) -> u64 {
+        let AuthStatus { is_enabled, revision } = self.status;
+        let tables = [self.users.hash, self.roles.hash, self.tokens.table.hash, self.owners.hash];
+        if revision == 0 { state } else { hash_words([state, is_enabled.into(), revision, hash_words(tables)]) }
+    }
+
+    #[inline]
+    pub fn expire_tokens(&mut self, log_time: Time) {
+        self.tokens.expire(log_time);
+    }
+
+    pub fn next_expiry(&self) -> Option<Time> {
+        self.tokens.next_expiry()
+    }
+
+    pub fn forget_tokens(&mut self) {
+        self.tokens.clear();
+    }
+
+    /// Records who has granted a lease.
+    pub fn own(&mut self, lease: LeaseId, caller: CallerRef<'_>) {
+        self.set_owner(lease, self.identify(caller).ok().flatten());
+    }
+
+    /// Returns the previous owner.
+    pub fn set_owner(&mut self, lease: LeaseId, owner: Option<NonZeroU64>) -> Option<NonZeroU64> {
+        self.owners.set(lease.0, owner)
+    }
+
+    /// Starts a snapshot, or aborts it.
+    pub fn capture(&mut self, is_wanted: bool) {
+        self.captured_status = (is_wanted && self.status.revision > 0).then_some(self.status);
+        self.users.capture(is_wanted);
+        self.roles.capture(is_wanted);
+        self.tokens.table.capture(is_wanted);
+        self.owners.capture(is_wanted);
+    }
+
+    /// Appends the next part of the snapshot. Returns `None` after the last one.
+    #[inline]
+    pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
+        if let Some(status) = self.captured_status.take() {
+            part.push(STATUS);
+            part.extend(to_bytes(&status));
+            return Some(Captured::Taken);
+        }
+        (self.users.snapshot_next(part))
+            .or_else(|| self.roles.snapshot_next(part))
+            .or_else(|| self.tokens.table.snapshot_next(part))
+            .or_else(|| self.owners.snapshot_next(part))
+    }
+
+    /// Restores one part. Returns `None` if the part is invalid.
+    pub fn restore(&mut self, tag: u8, row: &[u8]) -> Option<()> {
+        let revision = self.status.revision;
+        match tag {
+            STATUS if revision == 0 => {
+                self.status =
+                    from_bytes(row).filter(|it: &AuthStatus| (1..SNAPSHOT_COUNTER_MAX).contains(&it.revision))?
+            }
+            _ if revision == 0 => return None,
+            USER => {
+                let (name, user) = self.users.decode(row).filter(|(_, user)| user.id.get() <= revision)?;
+                self.users.set(name, Some(user));
+            }
+            ROLE => _ = self.roles.decode(row).map(|(name, role)| self.roles.set(name, Some(role)))?,
+            TOKEN => self.tokens.table.decode(row).map(|(hash, token)| self.tokens.insert(hash, token))?,
+            OWNER => _ = self.owners.decode(row).map(|(lease, owner)| self.owners.set(lease, Some(owner)))?,
+            _ => return None,
+        }
+        Some(())
+    }
+
+    pub fn audit(&self, has_snapshot: bool, lease_exists: impl Fn(LeaseId) -> bool) -> AuditResult {
+        audit::require(self.owners.keys().all(|lease| lease_exists(LeaseId(*lease))), "an ended lease has an owner")?;
+        audit::require(!self.status.is_enabled || self.check_root().is_ok(), "authentication is on without root")?;
+        let mut granted = self.users.values().flat_map(|user| &user.roles);
+        audit::require(granted.all(|role| self.has_role(role)), "a user has a role that does not exist")?;
+        self.users.audit(has_snapshot)?;
+        self.roles.audit(has_snapshot)?;
+        self.owners.audit(has_snapshot)?;
+        self.tokens.audit(has_snapshot)
+    }
+}

@@ -1,0 +1,70 @@
+//! A role, and whether several roles together cover some keys.
+
+use crate::{
+    Keys,
+    auth::{Allow, Permission},
+};
+use alloc::vec::Vec;
+use iosdb_core::service::KeyRange;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<Permission>", into = "Vec<Permission>")]
+pub(super) struct Role {
+    /// Sorted by their keys.
+    pub permissions: Vec<Permission>,
+    pub readable: Intervals,
+    pub writable: Intervals,
+}
+
+impl From<Vec<Permission>> for Role {
+    fn from(permissions: Vec<Permission>) -> Self {
+        let except = |other| Intervals::of(permissions.iter().filter(|permission| permission.allow != other));
+        Self { readable: except(Allow::Write), writable: except(Allow::Read), permissions }
+    }
+}
+
+impl From<Role> for Vec<Permission> {
+    fn from(role: Role) -> Self {
+        role.permissions
+    }
+}
+
+/// Intervals in ascending order, which neither overlap nor touch.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Intervals(Vec<KeyRange>);
+
+impl Intervals {
+    fn of<'p>(permissions: impl Iterator<Item = &'p Permission>) -> Self {
+        let mut ranges: Vec<KeyRange> = permissions.map(|permission| permission.keys().into()).collect();
+        ranges.sort();
+        ranges.dedup_by(|next, merged| {
+            let touches = merged.end.as_ref().is_none_or(|end| next.first <= *end);
+            if touches {
+                merged.end = merged.end.take().zip(next.end.take()).map(|(one, other)| one.max(other));
+            }
+            touches
+        });
+        Self(ranges)
+    }
+
+    /// The interval that contains `key`.
+    fn around(&self, key: &[u8]) -> Option<&KeyRange> {
+        let range = self.0[..self.0.partition_point(|range| range.first[..] <= *key)].last()?;
+        range.end.as_ref().is_none_or(|end| *key < end[..]).then_some(range)
+    }
+}
+
+/// Whether each of `keys` is in an interval of some role. An empty interval counts as its first key.
+pub(super) fn covers<'r>(roles: impl Iterator<Item = &'r Intervals> + Clone, keys: Keys<'_>) -> bool {
+    let mut from = keys.first();
+    // `from` grows in each round, so each interval is found at most once.
+    while let Some(range) = roles.clone().find_map(|intervals| intervals.around(from)) {
+        match (keys, range.end.as_deref()) {
+            (_, None) | (Keys::One(_), _) => return true,
+            (Keys::Between(_, wanted), Some(end)) if wanted <= end => return true,
+            (Keys::Between(..) | Keys::From(_), Some(end)) => from = end,
+        }
+    }
+    false
+}

@@ -1,0 +1,89 @@
+//! An ordered map that is part of the replicated state: it has a hash, and can be written to a snapshot in steps.
+
+use crate::auth::{from_bytes, to_bytes};
+use alloc::{collections::BTreeMap, vec::Vec};
+use core::ops::{Bound, Deref};
+use iosdb_core::{
+    audit::{self, AuditResult},
+    service::{Capture, Captured},
+};
+use serde::{Serialize, de::DeserializeOwned};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Each row is one part of a snapshot, which begins with `TAG`. `hash` and `bytes` are sums over the encoded rows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Table<K, V, const TAG: u8> {
+    rows: BTreeMap<K, V>,
+    pub hash: u64,
+    pub bytes: usize,
+    capture: Option<Capture<K, V>>,
+}
+
+impl<K, V, const TAG: u8> Default for Table<K, V, TAG> {
+    fn default() -> Self {
+        Self { rows: BTreeMap::new(), hash: 0, bytes: 0, capture: None }
+    }
+}
+
+impl<K, V, const TAG: u8> Deref for Table<K, V, TAG> {
+    type Target = BTreeMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.rows
+    }
+}
+
+impl<K, V, const TAG: u8> Table<K, V, TAG>
+where
+    K: Ord + Clone + Serialize + DeserializeOwned,
+    V: Clone + Serialize + DeserializeOwned,
+{
+    /// Writes a row, or removes it. Returns the previous one.
+    pub fn set(&mut self, key: K, value: Option<V>) -> Option<V> {
+        let before = self.rows.remove(&key);
+        if let Some(capture) = self.capture.as_mut().filter(|_| before.is_some() || value.is_some()) {
+            capture.keep(&key, || before.clone());
+        }
+        if let Some((hash, bytes)) = before.as_ref().map(|value| Self::measure(&key, value)) {
+            (self.hash, self.bytes) = (self.hash.wrapping_sub(hash), self.bytes - bytes);
+        }
+        if let Some(value) = value {
+            let (hash, bytes) = Self::measure(&key, &value);
+            (self.hash, self.bytes) = (self.hash.wrapping_add(hash), self.bytes + bytes);
+            self.rows.insert(key, value);
+        }
+        before
+    }
+
+    fn measure(key: &K, value: &V) -> (u64, usize) {
+        let row = to_bytes(&(key, value));
+        (xxh3_64_with_seed(&row, TAG.into()), row.len())
+    }
+
+    /// Starts a snapshot, or aborts it. An empty table takes no step.
+    pub fn capture(&mut self, is_wanted: bool) {
+        self.capture = (is_wanted && !self.rows.is_empty()).then(Capture::begin);
+    }
+
+    /// Appends the next row of the snapshot. Returns `None` after the last one.
+    pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
+        let first = |from: Bound<&K>| self.rows.range::<K, _>((from, Bound::Unbounded)).next();
+        let captured = self.capture.as_mut()?.step(first, |key, value| {
+            part.push(TAG);
+            part.extend(to_bytes(&(key, value)));
+        });
+        self.capture.take_if(|_| captured == Captured::End).is_none().then_some(captured)
+    }
+
+    /// Decodes a row of a snapshot. Returns `None` if it is invalid or out of order.
+    pub fn decode(&self, row: &[u8]) -> Option<(K, V)> {
+        from_bytes(row).filter(|(key, _)| self.rows.last_key_value().is_none_or(|(last, _)| last < key))
+    }
+
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        audit::require(has_snapshot || self.capture.is_none(), "users are saved for a snapshot that has ended")?;
+        let rows = self.rows.iter().map(|(key, value)| Self::measure(key, value));
+        let sums = rows.fold((0_u64, 0), |sums, (hash, bytes)| (sums.0.wrapping_add(hash), sums.1 + bytes));
+        audit::compare("hash and bytes of a table of users", (self.hash, self.bytes), sums)
+    }
+}

@@ -1,0 +1,371 @@
+//! Tests of users and rights, on a store with sessions. `NONINTERFERENCE_REQUESTS` sets the size of the random test.
+
+use crate::{
+    Compare, ExecutionError, Keys, List, Operation, OperationReply, Order, Part, Put, PutLease, Range, Relation, Reply,
+    SortBy, Store, Target, Watch,
+    auth::{Allow, AuthError, AuthReply, AuthRequest, TOKEN_TTL},
+    encode_list,
+};
+use alloc::{vec, vec::Vec};
+use iosdb_core::{
+    Caller, Index, LeaseId, Revision, Span, Time, USERS_LEVEL,
+    backup::RestoredLeases,
+    rights::{Action, Denial, Right},
+    service::{Access, ApplyContext, Captured, Service},
+};
+use rand_chacha::{
+    ChaCha8Rng,
+    rand_core::{RngCore, SeedableRng},
+};
+
+fn user(name: &str) -> Caller {
+    Caller::ANONYMOUS.with_user(name).unwrap()
+}
+
+#[derive(Clone)]
+struct Harness {
+    store: Store,
+    index: u64,
+    now: Time,
+}
+
+impl Harness {
+    /// A store with authentication, and the users `root`, `ada` and `bob`. The last two have an empty role each.
+    fn new() -> Self {
+        let mut it = Self { store: Store::default(), index: 0, now: Time::ZERO };
+        it.store.set_level(USERS_LEVEL);
+        for name in ["root", "ada", "bob"] {
+            it.manage(AuthRequest::AddUser { name, password: Some("hash") }).unwrap();
+            it.manage(AuthRequest::AddRole { name }).unwrap();
+            it.manage(AuthRequest::GrantRole { user: name, role: name }).unwrap();
+        }
+        it.manage(AuthRequest::Enable).unwrap();
+        it
+    }
+
+    fn send(&mut self, caller: &Caller, request: &[u8]) -> Result<Vec<u8>, Denial> {
+        self.index += 1;
+        let at = ApplyContext { index: Index(self.index), position: 0, log_time: self.now, caller: caller.borrowed() };
+        self.store.advance(&at);
+        self.store.authorize(at.caller, Action::Request(request))?;
+        let mut reply = Vec::new();
+        match crate::check(request).unwrap() {
+            Access::Read => self.store.query(request, &mut reply),
+            Access::Write => self.store.apply(&at, request, &mut reply),
+        }
+        Ok(reply)
+    }
+
+    fn may(&mut self, name: &str, operation: Operation<'_>) -> bool {
+        self.send(&user(name), &encode_list(&[operation])).is_ok()
+    }
+
+    fn ask(&mut self, caller: &Caller, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
+        AuthReply::from_reply(&self.send(caller, &request.to_bytes()).unwrap()).unwrap()
+    }
+
+    fn manage(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, AuthError> {
+        self.ask(&user("root"), request)
+    }
+
+    fn permit(&mut self, role: &str, key: &[u8], end: &[u8], allow: Allow) {
+        self.manage(AuthRequest::GrantPermission { role, key, end, allow }).unwrap();
+    }
+
+    /// Issues the token `[number; 32]` to `ada`.
+    fn issue(&mut self, number: u8) -> Result<AuthReply, AuthError> {
+        self.ask(&Caller::member(), AuthRequest::IssueToken { name: "ada", version: 4, hash: [number; 32] })
+    }
+
+    fn has_token(&mut self, number: u8) -> bool {
+        self.ask(&Caller::member(), AuthRequest::ShowToken { hash: [number; 32] }).is_ok()
+    }
+}
+
+const LEASE: LeaseId = LeaseId(7);
+const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(1 << 20) };
+
+#[test]
+fn below_the_level_the_reply_is_that_of_an_older_program() {
+    let mut it = Harness { store: Store::default(), index: 0, now: Time::ZERO };
+    let (request, hash) = (AuthRequest::AddRole { name: "r" }.to_bytes(), it.store.fingerprint());
+    assert!(it.store.check(Access::Write, &request).is_err());
+    let reply = it.send(&Caller::ANONYMOUS, &request).unwrap();
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Refused(ExecutionError::Malformed)));
+    it.store.set_level(USERS_LEVEL);
+    assert_eq!((it.store.check(Access::Write, &request), it.store.fingerprint()), (Ok(()), hash));
+}
+
+#[test]
+fn root_stays_while_authentication_is_on() {
+    let mut it = Harness::new();
+    let revoke = AuthRequest::RevokeRole { user: "root", role: "root" };
+    for request in [AuthRequest::DeleteUser { name: "root" }, AuthRequest::DeleteRole { name: "root" }, revoke] {
+        assert_eq!(it.manage(request), Err(AuthError::RootIsNeeded));
+    }
+    it.manage(AuthRequest::Disable).unwrap();
+    it.manage(revoke).unwrap();
+    assert_eq!(it.manage(AuthRequest::Enable), Err(AuthError::NoRootRole));
+}
+
+#[test]
+fn a_login_ends_with_its_password() {
+    let mut it = Harness::new();
+    let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
+    let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(Right::User));
+    assert_eq!(check(&it, &Caller::ANONYMOUS), Err(Denial::NoUser));
+    assert_eq!(check(&it, &user("root").rejected()), Err(Denial::Credentials));
+    assert_eq!(check(&it, &user("eve")), Err(Denial::Forbidden));
+    assert!(check(&it, &ada).is_ok() && it.issue(1).is_ok() && it.has_token(1));
+    it.manage(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
+    assert_eq!((check(&it, &ada), it.has_token(1)), (Err(Denial::Credentials), false));
+    assert_eq!(it.issue(2), Err(AuthError::InvalidToken));
+    assert!(!it.may("root", Operation::Auth(AuthRequest::PasswordOf { name: "ada" })), "only members see hashes");
+    assert!(it.send(&Caller::member(), &encode_list(&[Operation::get(b"a")])).is_err(), "members read no keys");
+}
+
+#[test]
+fn tokens_expire_and_are_bounded() {
+    let mut it = Harness::new();
+    assert!(it.issue(1).is_ok() && it.issue(2).is_ok());
+    it.now = Time(TOKEN_TTL.0 - 1);
+    it.ask(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
+    assert_eq!(it.store.next_expiry(), Some(Time(TOKEN_TTL.0)));
+    it.now = Time(TOKEN_TTL.0);
+    assert!(!it.has_token(1) && it.has_token(2));
+    for number in 0..20_000_u32 {
+        let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
+        it.ask(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+    }
+    assert_eq!((it.store.users.tokens.table.len(), it.has_token(2)), (16_385, true));
+    it.store.audit().unwrap();
+}
+
+#[test]
+fn built_in_roles_give_their_right_and_no_keys() {
+    use Right::{Backup, Monitor, Operate, Root, User};
+    for (role, expected) in [
+        ("ios:monitor", &[User, Monitor][..]),
+        ("ios:backup", &[User, Monitor, Backup]),
+        ("ios:operator", &[User, Monitor, Operate]),
+    ] {
+        let mut it = Harness::new();
+        it.manage(AuthRequest::GrantRole { user: "ada", role }).unwrap();
+        let mut rights = vec![User, Monitor, Backup, Operate, Root];
+        rights.retain(|right| it.store.authorize(user("ada").borrowed(), Action::Use(*right)).is_ok());
+        assert_eq!(rights, expected);
+        assert!(!it.may("ada", Operation::get(b"a")) && !it.may("ada", Operation::Auth(AuthRequest::Disable)));
+        assert_eq!(it.manage(AuthRequest::AddRole { name: role }), Err(AuthError::BuiltInRole));
+    }
+}
+
+#[test]
+fn a_lease_belongs_to_its_user() {
+    let mut it = Harness::new();
+    ["ada", "bob"].into_iter().for_each(|role| it.permit(role, b"a", b"", Allow::ReadWrite));
+    let ids = encode_list(&[LEASE]);
+    let uses = [
+        Operation::put_with_lease(b"a", b"", LEASE),
+        Operation::Refresh { leases: List::new(&ids) },
+        Operation::Revoke { lease: LEASE },
+    ];
+    let verdicts = |it: &Harness, name| uses.map(|operation| it.clone().may(name, operation));
+    assert!(it.may("ada", GRANT));
+    assert_eq!(["ada", "bob", "root"].map(|name| verdicts(&it, name)), [[true; 3], [false; 3], [true; 3]]);
+    assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert_eq!(verdicts(&it, "ada"), [true, true, false]);
+    assert!(!it.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
+
+    it.manage(AuthRequest::Disable).unwrap();
+    assert!(it.may("ada", uses[2]) && it.may("ada", GRANT));
+    it.manage(AuthRequest::Enable).unwrap();
+    assert_eq!(verdicts(&it, "bob"), [true; 3], "a lease without an owner goes by its keys");
+    assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
+    assert_eq!(verdicts(&it, "bob"), [false; 3]);
+}
+
+#[test]
+fn snapshots_keep_users_and_a_restore_drops_tokens() {
+    let mut it = Harness::new();
+    it.permit("ada", b"a", b"b", Allow::ReadWrite);
+    assert!(it.issue(1).is_ok() && it.may("ada", GRANT));
+    let (before, mut copy, mut part) = (it.clone(), it.store.blank(), Vec::new());
+    it.store.snapshot_begin();
+    assert!(it.issue(2).is_ok() && it.may("ada", Operation::Revoke { lease: LEASE }));
+    it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    it.manage(AuthRequest::Disable).unwrap();
+    while it.store.snapshot_next(&mut part) != Captured::End {
+        assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
+    }
+    copy.set_level(USERS_LEVEL);
+    assert_eq!((&copy.users, copy.fingerprint()), (&before.store.users, before.store.fingerprint()));
+    assert_ne!(copy.fingerprint(), it.store.fingerprint());
+    it.store.audit().unwrap();
+
+    copy.prepare_restore(RestoredLeases::Keep);
+    copy.start_restored(1000);
+    copy.audit().unwrap();
+    it.store = copy;
+    let revoke = Operation::Revoke { lease: it.store.leases().next().unwrap() };
+    assert!(
+        !it.has_token(1) && it.may("ada", Operation::get(b"a1")) && !it.may("bob", revoke) && it.may("ada", revoke)
+    );
+}
+
+/// The keys of the random test, in order. Neighbours touch, so that an error of one byte in a bound matters.
+const KEYS: [&[u8]; 10] = [b"", b"\0", b"a", b"a\0", b"a0", b"b", b"b\xff", b"c", b"\xff", b"\xff\xff"];
+
+struct Random(ChaCha8Rng);
+
+impl Random {
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.0.next_u32() as usize % choices.len()]
+    }
+
+    fn flip(&mut self) -> bool {
+        self.pick(&[false, true])
+    }
+
+    /// Any spelling of an interval, with a preference for the keys in `usual`.
+    fn keys(&mut self, usual: &[&'static [u8]]) -> Keys<'static> {
+        let [first, end] =
+            [(); 2].map(|()| if self.pick(&[true, false, false, false]) { self.pick(&KEYS) } else { self.pick(usual) });
+        self.pick(&[
+            Keys::One(first),
+            Keys::One(first),
+            Keys::Between(first, end),
+            Keys::Between(first, end),
+            Keys::From(first),
+        ])
+    }
+
+    fn operations(&mut self, usual: &[&'static [u8]], depth: usize) -> Vec<u8> {
+        let (keys, previous, limit) = (self.keys(usual), self.flip(), self.pick(&[0, 1, u32::MAX, u32::MAX]));
+        let (key, value, lease) =
+            (keys.first(), self.pick(&[&b"1"[..], b"x"]), self.pick(&[LeaseId::NONE, LeaseId(1)]));
+        let order = Order { by: self.pick(&[SortBy::Key, SortBy::Value, SortBy::Version]), descending: self.flip() };
+        let part = self.pick(&[Part::Entries, Part::Keys, Part::Count]);
+        let relation = self.pick(&[Relation::Equal, Relation::Greater]);
+        let target = self.pick(&[Target::Value(value), Target::Version(0), Target::Lease(lease)]);
+        let compares = encode_list(&[Compare { keys, relation, target }]);
+        let kind = self.pick(&[0, 0, 1, 1, 2, 3, 4, 5, 5]);
+        let [then, otherwise] = [(); 2].map(|()| {
+            if kind == 5 && depth > 0 && self.flip() { self.operations(usual, depth - 1) } else { Vec::new() }
+        });
+        encode_list(&[match kind {
+            0 => {
+                Operation::Range(Range { limit, order, part, at: Revision(self.pick(&[0, 0, 3])), ..Range::new(keys) })
+            }
+            1 => {
+                let lease = self.pick(&[PutLease::To(lease), PutLease::Keep]);
+                Operation::Put(Put { key, value: self.pick(&[Some(value), Some(value), None]), lease, previous })
+            }
+            2 => Operation::Delete { keys, limit, previous },
+            3 => Operation::Increment { key, by: 1 },
+            4 => Operation::PutSequential { prefix: key, value, lease },
+            _ => Operation::If {
+                compares: List::new(&compares),
+                then: List::new(&then),
+                otherwise: List::new(&otherwise),
+            },
+        }])
+    }
+
+    fn request(&mut self, usual: &[&'static [u8]]) -> Vec<u8> {
+        let lease = LeaseId(self.pick(&[1, 2]));
+        let ids = encode_list(&[lease]);
+        let alone = self.pick(&[
+            Operation::Grant { lease, ttl: Span::secs(100) },
+            Operation::Refresh { leases: List::new(&ids) },
+            Operation::Revoke { lease },
+            Operation::ShowLease { lease, keys: true },
+            Operation::Leases { from: lease },
+        ]);
+        match self.pick(&[0, 1, 1, 1, 1, 1, 2, 2]) {
+            0 => encode_list(&[alone]),
+            count => (0..count).flat_map(|_| self.operations(usual, 3)).collect(),
+        }
+    }
+}
+
+/// Whether a reply shows a key or value that `may_read` forbids. The key of a sequential put is the caller's own.
+fn shows_too_much(outcomes: &[OperationReply<'_>], may_read: &impl Fn(&[u8]) -> bool) -> bool {
+    outcomes.iter().any(|outcome| match outcome {
+        OperationReply::Found(found) | OperationReply::Deleted(found) => {
+            found.pairs.items().any(|pair| !may_read(pair.key)) || !found.next.is_empty() && !may_read(found.next)
+        }
+        OperationReply::Written { previous } => previous.is_some_and(|pair| !may_read(pair.key)),
+        OperationReply::Branch { outcomes, .. } => shows_too_much(outcomes, may_read),
+        OperationReply::Lease { keys, .. } => keys.items().any(|key| !may_read(key)),
+        _ => false,
+    })
+}
+
+/// Runs 100 requests of `ada` on two stores that differ only in keys that she may neither read nor write. Returns how
+/// many she was allowed. The expected rights come from a plain search of the permissions.
+fn check_noninterference(random: &mut Random) -> usize {
+    let (mut one, mut granted) = (Harness::new(), Vec::new());
+    one.manage(AuthRequest::GrantRole { user: "ada", role: "bob" }).unwrap();
+    for _ in 0..random.pick(&[1, 2, 3, 5]) {
+        let (role, key, end) = (random.pick(&["ada", "bob"]), random.pick(&KEYS), random.pick(&KEYS));
+        let allow = random.pick(&[Allow::Read, Allow::Write, Allow::ReadWrite, Allow::ReadWrite]);
+        let is_new = granted.iter().all(|(first, last, _)| (*first, *last) != (key, end));
+        if is_new && one.manage(AuthRequest::GrantPermission { role, key, end, allow }).is_ok() {
+            granted.push((key, end, allow));
+        }
+    }
+    let may = |except: Allow, key: &[u8]| {
+        granted.iter().filter(|(.., allow)| *allow != except).any(|&(first, end, _)| match end {
+            b"" => key == first,
+            b"\0" => key >= first || first == b"\0",
+            _ => first <= key && key < end,
+        })
+    };
+    let (may_read, may_write) = (|key: &[u8]| may(Allow::Write, key), |key: &[u8]| may(Allow::Read, key));
+    let usual: Vec<_> = KEYS.into_iter().filter(|key| may_read(key) || may_write(key) || *key == b"c").collect();
+    assert!(one.may("root", Operation::Grant { lease: LeaseId(2), ttl: Span::secs(100) }));
+    let mut other = one.clone();
+    for key in KEYS {
+        if may_read(key) || may_write(key) {
+            assert!(one.may("root", Operation::put(key, b"5")) && other.may("root", Operation::put(key, b"5")));
+        } else {
+            // Both stores get one write, so that their revisions stay equal.
+            let hidden = KEYS.into_iter().find(|key| !may_read(key) && !may_write(key)).unwrap();
+            assert!(one.may("root", Operation::put_with_lease(key, b"1", LeaseId(2))));
+            assert!(other.may("root", Operation::put_with_lease(random.pick(&[key, hidden]), b"x", LeaseId(2))));
+        }
+    }
+    let fixed = |it: &Harness| {
+        let pairs = it.store.iter().filter(|pair| !may_write(pair.key));
+        pairs.map(|pair| (pair.key.to_vec(), pair.value.to_vec(), pair.metadata)).collect::<Vec<_>>()
+    };
+    let (ada, before, mut allowed) = (user("ada"), fixed(&one), 0);
+    for _ in 0..100 {
+        let request = random.request(&usual);
+        let (reply, shown) = (one.send(&ada, &request), List::<Operation<'_>>::new(&request));
+        assert_eq!(reply, other.send(&ada, &request), "{shown:?} with {granted:?}");
+        assert_eq!(fixed(&one), before, "{shown:?} with {granted:?}");
+        if let Some(Ok(Reply::Outcomes(outcomes))) = reply.as_deref().ok().map(Reply::decode) {
+            assert!(!shows_too_much(&outcomes, &may_read), "{shown:?} with {granted:?}");
+        }
+        allowed += usize::from(reply.is_ok());
+        let keys = random.keys(&usual);
+        let may_watch = one.store.authorize(ada.borrowed(), Action::Watch(&Watch::new(keys).to_bytes())).is_ok();
+        // Each gap between two permissions has one of these keys.
+        let samples = KEYS.into_iter().flat_map(|key| [key.to_vec(), [key, b"\0"].concat()]);
+        let is_readable = may_read(keys.first()) && samples.filter(|key| keys.contains(key)).all(|key| may_read(&key));
+        assert_eq!(may_watch, is_readable, "{keys:?} with {granted:?}");
+    }
+    one.store.audit().unwrap();
+    allowed
+}
+
+#[test]
+fn hidden_keys_change_no_answer_and_unwritable_keys_never_change() {
+    let requests =
+        std::env::var_os("NONINTERFERENCE_REQUESTS").map_or(20_000, |it| it.to_str().unwrap().parse().unwrap());
+    let rounds = 0..requests as u64 / 100;
+    let allowed: usize = rounds.map(|seed| check_noninterference(&mut Random(ChaCha8Rng::seed_from_u64(seed)))).sum();
+    std::println!("{allowed} of {requests} requests were allowed");
+    assert!((requests / 10..requests * 9 / 10).contains(&allowed), "both verdicts must be frequent");
+}

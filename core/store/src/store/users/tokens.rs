@@ -1,0 +1,89 @@
+//! The hashes of the tokens that logins have issued.
+
+use super::{TOKEN, table::Table};
+use crate::auth::TokenHash;
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+};
+use iosdb_core::{
+    Time,
+    audit::{self, AuditResult},
+};
+use serde::{Deserialize, Serialize};
+
+/// A further token replaces the user's oldest one. Clients of etcd log in for each stream that they open.
+const TOKENS_OF_USER_MAX: usize = 16_384;
+/// From this total on, that also happens to a user who has [`TOKENS_OF_USER_MIN`]. No user loses a token to another.
+const TOKENS_MAX: usize = 65_536;
+const TOKENS_OF_USER_MIN: usize = 64;
+/// At most this many expired tokens are removed before one batch.
+const EXPIRED_MAX: usize = 1000;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Token {
+    pub user: String,
+    /// The version of the password with which the user has logged in.
+    pub version: u64,
+    pub end: Time,
+}
+
+/// `by_end` has each token once, and so has `by_user`, which has no empty set.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Tokens {
+    pub table: Table<TokenHash, Token, TOKEN>,
+    by_end: BTreeSet<(Time, TokenHash)>,
+    by_user: BTreeMap<String, BTreeSet<(Time, TokenHash)>>,
+}
+
+impl Tokens {
+    pub fn issue(&mut self, hash: TokenHash, token: Token) {
+        let limit = if self.table.len() < TOKENS_MAX { TOKENS_OF_USER_MAX } else { TOKENS_OF_USER_MIN };
+        let own = self.by_user.get(&token.user).filter(|own| own.len() >= limit);
+        if let Some(&(_, oldest)) = own.and_then(BTreeSet::first) {
+            self.remove(oldest);
+        }
+        self.insert(hash, token);
+    }
+
+    pub fn insert(&mut self, hash: TokenHash, token: Token) {
+        self.remove(hash);
+        self.by_end.insert((token.end, hash));
+        self.by_user.entry(token.user.clone()).or_default().insert((token.end, hash));
+        self.table.set(hash, Some(token));
+    }
+
+    fn remove(&mut self, hash: TokenHash) {
+        let Some(Token { user, end, .. }) = self.table.set(hash, None) else { return };
+        self.by_end.remove(&(end, hash));
+        let own = self.by_user.get_mut(&user).expect("each token is listed for its user");
+        own.remove(&(end, hash));
+        if own.is_empty() {
+            self.by_user.remove(&user);
+        }
+    }
+
+    pub fn next_expiry(&self) -> Option<Time> {
+        self.by_end.first().map(|(end, _)| *end)
+    }
+
+    pub fn expire(&mut self, log_time: Time) {
+        for _ in 0..EXPIRED_MAX {
+            let Some(&(_, hash)) = self.by_end.first().filter(|(end, _)| *end <= log_time) else { return };
+            self.remove(hash);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        while let Some(&(_, hash)) = self.by_end.first() {
+            self.remove(hash);
+        }
+    }
+
+    pub fn audit(&self, has_snapshot: bool) -> AuditResult {
+        let mut computed = Self::default();
+        self.table.iter().for_each(|(hash, token)| computed.insert(*hash, token.clone()));
+        audit::compare("indexes of tokens", (&self.by_end, &self.by_user), (&computed.by_end, &computed.by_user))?;
+        self.table.audit(has_snapshot)
+    }
+}
