@@ -70,7 +70,7 @@ const CLUSTER_COMMANDS: [(&str, &str); 11] = [
     ("member list", "started, n2"),
     ("defrag", "Finished defragmenting"),
     ("lock m echo locked", "locked"),
-    ("user add u:p", "authentication is not enabled"),
+    ("user add u:p", "User u created"),
     ("put s 1", "OK"),
     ("del m/ --prefix", "0\n"),
 ];

@@ -100,6 +100,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         log_incomplete: false,
     };
     MemberStatus {
+        auth: Default::default(),
         status,
         oldest_revision: Revision(0),
         usage: Default::default(),

@@ -439,7 +439,7 @@ impl<S: Service> EventLoop<S> {
 pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) -> MemberStatus {
     let (status, service) = (node.status(), node.service());
     let (oldest_revision, usage, storage) = (service.oldest(), service.usage(), disk.storage(now));
-    MemberStatus { status, oldest_revision, usage, storage, unix_ns: unix_ns() }
+    MemberStatus { status, oldest_revision, usage, auth: service.auth_status(), storage, unix_ns: unix_ns() }
 }
 
 /// Length in bytes of the service's reply or events if `output` is an answer to a client, else zero.

@@ -31,6 +31,7 @@ mod metrics;
 mod notes;
 mod open_files;
 mod opening;
+mod passwords;
 mod seam;
 mod server;
 mod slow;
@@ -43,6 +44,7 @@ pub use event_loop::End;
 pub use host_info::memory_limit;
 pub use iosdb_gateway::Retention;
 pub use open_files::raise_file_limit;
+pub use passwords::hash_password;
 pub use server::{
     ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,
     format_to_join, restore, seal, write_for_owner,

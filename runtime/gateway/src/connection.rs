@@ -33,6 +33,7 @@ pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user name, and the `User-Agent` of its last request.
     pub caller: Caller,
+    pub is_confidential: bool,
     /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,
     /// Time of the first [`Connection::advance`].
@@ -51,6 +52,7 @@ impl Connection {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
+            is_confidential: false,
             memory: 0,
             opened_at: None,
             allowed_hosts,

@@ -11,7 +11,7 @@ use iosdb_core::{
     message::{AlarmKind, Refusal},
     rights::Denial,
 };
-use iosdb_store::ExecutionError;
+use iosdb_store::{ExecutionError, auth::AuthError};
 use std::borrow::Cow;
 
 /// The reason why a call has failed.
@@ -62,6 +62,11 @@ impl Error {
         Self { limit: cause.limit, ..Self::with_text(Unavailable, text) }
     }
 
+    /// Whether the store has refused the caller.
+    pub fn is_denial(&self) -> bool {
+        [NO_USER, INVALID_TOKEN, PERMISSION_DENIED].contains(self)
+    }
+
     /// The error for a message with more than `limit` bytes.
     pub fn message_too_long(length: usize, limit: usize) -> Self {
         Self::with_text(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
@@ -101,6 +106,14 @@ pub(crate) const AUTH_NOT_ENABLED: Error = Error::new(FailedPrecondition, "etcds
 pub(crate) const NO_USER: Error = Error::new(InvalidArgument, "etcdserver: user name is empty");
 pub(crate) const INVALID_TOKEN: Error = Error::new(Code::Unauthenticated, "etcdserver: invalid auth token");
 pub(crate) const PERMISSION_DENIED: Error = Error::new(Code::PermissionDenied, "etcdserver: permission denied");
+pub(crate) const AUTH_FAILED: Error =
+    Error::new(InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
+pub(crate) const INVALID_AUTH_MANAGEMENT: Error = Error::new(InvalidArgument, "etcdserver: invalid auth management");
+pub(crate) const EMPTY_ROLE: Error = Error::new(InvalidArgument, "etcdserver: role name is empty");
+pub(crate) const NO_PERMISSION: Error = Error::new(InvalidArgument, "etcdserver: permission not given");
+pub(crate) const PASSWORD_IN_PLAIN_TEXT: Error =
+    Error::new(Code::PermissionDenied, "a password is accepted only over TLS, or from the member's own machine");
+pub(crate) const PASSWORD_TOO_LONG: Error = Error::new(InvalidArgument, "a password has at most 1024 bytes");
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
 pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
@@ -142,6 +155,28 @@ impl From<ExecutionError> for Error {
                 Error::with_text(Code::Internal, error.to_string())
             }
         }
+    }
+}
+
+impl From<AuthError> for Error {
+    fn from(error: AuthError) -> Self {
+        let text = match error {
+            AuthError::NoRootUser => "etcdserver: root user does not exist",
+            AuthError::NoRootRole => "etcdserver: root user does not have root role",
+            AuthError::UserExists => "etcdserver: user name already exists",
+            AuthError::UserNotFound => "etcdserver: user name not found",
+            AuthError::RoleExists => "etcdserver: role name already exists",
+            AuthError::RoleNotFound => "etcdserver: role name not found",
+            AuthError::RoleNotGranted => "etcdserver: role is not granted to the user",
+            AuthError::PermissionNotGranted => "etcdserver: permission is not granted to the role",
+            AuthError::NotEnabled => return AUTH_NOT_ENABLED,
+            AuthError::RootIsNeeded | AuthError::InvalidRange => return INVALID_AUTH_MANAGEMENT,
+            AuthError::InvalidToken => return AUTH_FAILED,
+            AuthError::BuiltInRole | AuthError::InvalidName | AuthError::TooLarge => {
+                return Error::with_text(InvalidArgument, error.to_string());
+            }
+        };
+        Error::new(FailedPrecondition, text)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use crate::{
     browsers::{self, AllowedHosts},
+    calls::credentials_of,
     error::{self, Code, Error},
     json::{self, Encoder, Method},
     refusals::Limit,
@@ -76,7 +77,8 @@ impl Exchange {
                 let needs_leader =
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
                 let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
-                events.push(Event::Open { stream, path: method.path.clone(), user_agent, needs_leader });
+                let credentials = credentials_of(request.headers());
+                events.push(Event::Open { stream, path: method.path.clone(), user_agent, credentials, needs_leader });
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
                 events.push(Event::End { stream });
             }

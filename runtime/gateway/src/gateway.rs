@@ -3,12 +3,13 @@
 use crate::{
     browsers::AllowedHosts,
     call_counts::{CallCounts, StartedCall},
-    calls::{CallEvent, CallOutput, Calls},
+    calls::{Call, CallEvent, CallOutput, Calls, Need, credentials_of},
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     limits::{Limits, ReachedLimits},
+    passwords::{PasswordJob, PasswordResult},
     refusals::{Limit, Refusals},
     services,
     sessions::StoreRequest,
@@ -18,9 +19,9 @@ use crate::{
     version::Version,
 };
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use iosdb_core::{
-    Caller, ConnectionId, Input, Time,
+    Caller, ConnectionId, Credentials, Input, Time,
     client::{ExecutionMode, Outcome},
     message::ClientResponse,
 };
@@ -40,6 +41,12 @@ pub struct HttpRequest {
     pub scope: Scope,
     pub caller: Caller,
     pub request: Request<Bytes>,
+}
+
+/// What waits for a call that only identifies its caller.
+enum Unidentified {
+    Login(ConnectionId),
+    Request(Box<HttpRequest>),
 }
 
 /// Serves etcd clients at one member.
@@ -68,6 +75,8 @@ pub struct Gateway {
     call_by_stream: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
+    unidentified: BTreeMap<CallId, Unidentified>,
+    logins: Vec<(ConnectionId, Result<Caller, String>)>,
     /// Requests that have no response yet, whether or not the driver has taken them.
     unanswered_requests: BTreeSet<StreamId>,
     /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
@@ -95,6 +104,8 @@ impl Gateway {
             calls: Calls::new(scheme, limits, reached_limits, seed),
             shared_replies: SharedReplies::default(),
             outcomes: Vec::new(),
+            unidentified: BTreeMap::new(),
+            logins: Vec::new(),
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
@@ -155,8 +166,17 @@ impl Gateway {
         }
     }
 
+    /// Lets a connection carry passwords, because it has TLS or does not leave the machine.
+    pub fn set_confidential(&mut self, connection: ConnectionId) {
+        self.connections.entry(connection).and_modify(|open| open.is_confidential = true);
+    }
+
+    fn is_confidential(&self, connection: ConnectionId) -> bool {
+        self.connections.get(&connection).is_some_and(|open| open.is_confidential)
+    }
+
     /// The caller of a request. A connection rarely changes its user agent, so most requests allocate nothing.
-    fn caller_of(&mut self, connection: ConnectionId, user_agent: Option<&http::HeaderValue>) -> Caller {
+    fn caller_of(&mut self, connection: ConnectionId, user_agent: Option<&HeaderValue>) -> Caller {
         let Some(Connection { caller, .. }) = self.connections.get_mut(&connection) else { return Caller::ANONYMOUS };
         let program = user_agent.map_or(&[][..], |agent| &agent.as_bytes()[..agent.len().min(Caller::PROGRAM_MAX)]);
         if caller.borrowed().program().unwrap_or_default().as_bytes() != program {
@@ -376,11 +396,79 @@ impl Gateway {
         std::mem::take(&mut self.closed_connections)
     }
 
+    // ---- Passwords.
+
+    /// Whether authentication was on at the last turn.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.calls.is_auth_enabled()
+    }
+
+    /// Verifies the password of a connection that the driver serves itself, once the member has started. `client` is
+    /// the caller so far, and whether the connection may carry a password.
+    pub fn log_in(&mut self, connection: ConnectionId, client: (Caller, bool), credentials: Credentials) {
+        self.identify(Unidentified::Login(connection), client, async move |call| call.log_in(&credentials).await);
+    }
+
+    /// The results of [`Gateway::log_in`]: the new caller, even if the password is wrong, or why it was not checked.
+    pub fn take_logins(&mut self) -> Vec<(ConnectionId, Result<Caller, String>)> {
+        std::mem::take(&mut self.logins)
+    }
+
+    /// Takes a job that the driver must run on another thread. The next follows [`Gateway::finish_password_job`].
+    pub fn take_password_job(&mut self) -> Option<PasswordJob> {
+        self.calls.take_password_job()
+    }
+
+    /// `None` means that the job could not be run.
+    pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {
+        self.calls.finish_password_job(now, result);
+    }
+
+    fn identify(
+        &mut self,
+        waiting: Unidentified,
+        client: (Caller, bool),
+        identify: impl AsyncFnOnce(&Call) -> Result<Caller, error::Error> + 'static,
+    ) {
+        if self.calls.len() >= self.limits.calls_max {
+            return self.identified(waiting, Err(error::TOO_MANY_REQUESTS));
+        }
+        let serve = async |call: Call| identify(&call).await.map(|caller| call.report_caller(caller));
+        self.unidentified.insert(self.calls.start(client, false, |call| Box::pin(serve(call))), waiting);
+    }
+
+    fn identified(&mut self, waiting: Unidentified, result: Result<Caller, error::Error>) {
+        match (waiting, result) {
+            (Unidentified::Login(id), result) => self.logins.push((id, result.map_err(|error| error.text.into()))),
+            (Unidentified::Request(request), Ok(caller)) => self.requests.push(HttpRequest { caller, ..*request }),
+            (Unidentified::Request(request), Err(error)) => {
+                self.respond_to(request.id, crate::exchange::refusal(error.code.http_status(), &error));
+            }
+        }
+    }
+
+    /// Passes a request to the driver, after its credentials have become its caller.
+    fn accept_request(&mut self, connection: ConnectionId, request: HttpRequest) {
+        let is_checked = request.scope != Scope::Monitoring && self.is_auth_enabled();
+        let Some(header) = credentials_of(request.request.headers()).filter(|_| is_checked) else {
+            return self.requests.push(request);
+        };
+        let (client, bytes) =
+            ((request.caller.clone(), self.is_confidential(connection)), request.request.body().len());
+        self.identify(Unidentified::Request(Box::new(request)), client, async move |call| {
+            call.hold(bytes)?;
+            call.identify(&header).await
+        });
+    }
+
     // ---- The cluster.
 
     /// Whether [`Gateway::turn`] has pending work.
     pub fn is_active(&self) -> bool {
-        !self.active_connections.is_empty() || !self.connections_to_decompress.is_empty() || self.calls.is_ready()
+        !self.active_connections.is_empty()
+            || !self.connections_to_decompress.is_empty()
+            || self.calls.is_ready()
+            || !self.logins.is_empty()
     }
 
     /// When [`Gateway::turn`] is due even if nothing arrives.
@@ -521,9 +609,9 @@ impl Gateway {
     fn handle(&mut self, connection: ConnectionId, event: Event) {
         let stream_id = |number| StreamId { connection, number };
         match event {
-            Event::Open { stream, path, user_agent, needs_leader } => {
+            Event::Open { stream, path, user_agent, credentials, needs_leader } => {
                 let caller = self.caller_of(connection, user_agent.as_ref());
-                self.open(stream_id(stream), &path, caller, needs_leader);
+                self.open(stream_id(stream), &path, caller, credentials, needs_leader);
             }
             Event::Message { stream, message } => {
                 self.call_counts.received_bytes += message.len() as u64;
@@ -540,12 +628,8 @@ impl Gateway {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.in_flight_counts.entry(connection).or_default() += 1;
                 self.unanswered_requests.insert(stream_id(stream));
-                self.requests.push(HttpRequest {
-                    id: HttpRequestId(HttpOrigin::Client(stream_id(stream))),
-                    scope: self.scope(connection),
-                    caller,
-                    request,
-                });
+                let (id, scope) = (HttpRequestId(HttpOrigin::Client(stream_id(stream))), self.scope(connection));
+                self.accept_request(connection, HttpRequest { id, scope, caller, request });
             }
             Event::Refused(limit) => self.reached_limits.count_refusal(limit),
             Event::Responded(status) => {
@@ -563,7 +647,14 @@ impl Gateway {
         }
     }
 
-    fn open(&mut self, stream: StreamId, path: &str, caller: Caller, needs_leader: bool) {
+    fn open(
+        &mut self,
+        stream: StreamId,
+        path: &str,
+        caller: Caller,
+        credentials: Option<HeaderValue>,
+        needs_leader: bool,
+    ) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
         let scope = self.scope(stream.connection);
         let started = self.call_counts.start(path);
@@ -575,14 +666,22 @@ impl Gateway {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
         } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
-        } else if let Some(serve) = services::find(path) {
-            let call = self.calls.start(caller, needs_leader, serve);
+        } else if let Some((need, serve)) = services::find(path) {
+            let is_checked = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
+            let admit = async move |mut call: Call| {
+                call.admit(credentials, need).await?;
+                serve(call).await
+            };
+            let client = (caller, self.is_confidential(stream.connection));
+            let call = self
+                .calls
+                .start(client, needs_leader, |call| if is_checked { Box::pin(admit(call)) } else { serve(call) });
             self.stream_by_call.insert(call, (stream, started));
             self.call_by_stream.insert(stream, call);
             *self.in_flight_counts.entry(stream.connection).or_default() += 1;
             return;
         } else {
-            services::refusal(path)
+            error::UNKNOWN_METHOD
         };
         self.call_counts.end(started, Some(&refusal));
         self.finish(stream, Err(refusal));
@@ -615,6 +714,13 @@ impl Gateway {
                 CallOutput::End(call, result) => {
                     if let Some(stream) = self.detach(call, result.as_ref().err()) {
                         self.finish(stream, result);
+                    } else if let Some((waiting, error)) = self.unidentified.remove(&call).zip(result.err()) {
+                        self.identified(waiting, Err(error));
+                    }
+                }
+                CallOutput::Identified(call, caller) => {
+                    if let Some(waiting) = self.unidentified.remove(&call) {
+                        self.identified(waiting, Ok(caller));
                     }
                 }
                 CallOutput::CheckReadiness(check) => {

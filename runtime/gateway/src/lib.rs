@@ -27,6 +27,7 @@
 //!   need no socket and no async runtime.
 //! - *Calls*: each call is a future over its own inbox ([`calls`]). A call has a method, the client's messages,
 //!   replies, and a final status. Nothing in this layer depends on the transport.
+//!   Before its method runs, a call identifies its caller and checks the right that [`services`] lists.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.
@@ -54,6 +55,7 @@ mod http2;
 mod ids;
 mod json;
 mod limits;
+mod passwords;
 mod refusals;
 mod services;
 mod sessions;
@@ -74,6 +76,7 @@ pub use gateway::{Gateway, HttpRequest};
 pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;
 pub use limits::Limits;
+pub use passwords::{PASSWORD_BYTES_MAX, PasswordJob, PasswordResult};
 pub use refusals::{Limit, REFUSALS_METRIC, Refusals};
 pub use services::METHODS;
 pub use status::{MemberStatus, member_id};

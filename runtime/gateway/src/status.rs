@@ -3,6 +3,7 @@
 use iosdb_core::{
     NodeId, Revision,
     message::{Role, Status, Storage, Usage},
+    rights::AuthStatus,
 };
 
 /// The state of the member, which the driver passes to every [turn](crate::Gateway::turn).
@@ -12,6 +13,7 @@ pub struct MemberStatus {
     /// The oldest available revision. Changes before it are compacted.
     pub oldest_revision: Revision,
     pub usage: Usage,
+    pub auth: AuthStatus,
     pub storage: Storage,
     /// The wall-clock time in nanoseconds since 1970.
     pub unix_ns: u64,

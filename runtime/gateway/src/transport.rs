@@ -44,6 +44,8 @@ pub(crate) enum Event {
         stream: u32,
         path: String,
         user_agent: Option<http::HeaderValue>,
+        /// The header with a token or a password.
+        credentials: Option<http::HeaderValue>,
         /// The client wants an error if this member has no leader.
         needs_leader: bool,
     },

@@ -101,6 +101,15 @@ impl Connection {
         Ok(Some(first_bytes))
     }
 
+    pub(super) fn is_loopback(&self) -> bool {
+        self.address.ip().to_canonical().is_loopback()
+    }
+
+    /// Whether the connection may carry a password.
+    pub(super) fn is_confidential(&mut self) -> bool {
+        self.pipe.tls().is_some() || self.is_loopback()
+    }
+
     /// Which requests the client may currently make.
     pub(super) fn scope(&self) -> Scope {
         if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }

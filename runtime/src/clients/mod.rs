@@ -31,6 +31,7 @@ use crate::{
     certificates::PortCertificates,
     http::Router,
     metrics::{Counter, Registry},
+    passwords::PasswordWorker,
     seam::{ClientUsage, Detail, NodeStatus},
     source::Source,
 };
@@ -85,6 +86,7 @@ pub(crate) struct Clients {
     table: Table,
     gateway: Gateway,
     router: Router,
+    password_worker: PasswordWorker,
     /// False while the node is still reading its state from disk.
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
@@ -115,6 +117,7 @@ impl Clients {
             table: Table::new(limits, metrics.evictions),
             gateway,
             router,
+            password_worker: PasswordWorker::default(),
             is_open: false,
             readable: VecDeque::new(),
             handshakes: VecDeque::new(),
@@ -216,8 +219,25 @@ impl Clients {
         let own_status = &status.member.status;
         let follows_other_member = own_status.leader.is_some_and(|leader| leader != own_status.node);
         self.gateway.turn(now, status.member);
+        self.finish_logins(now, inputs);
         self.router.route(now, &mut self.gateway, follows_other_member);
         self.gateway.take_inputs(inputs);
+    }
+
+    /// Runs the gateway's password jobs, and gives native connections their users.
+    fn finish_logins(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
+        self.password_worker.turn(now, &mut self.gateway);
+        for (id, result) in self.gateway.take_logins() {
+            match (self.table.get_mut(id), result) {
+                (Some(Connection { protocol: Protocol::Native(native), caller, .. }), Ok(user)) => {
+                    *caller = user.with_program(caller.borrowed().program().unwrap_or_default());
+                    native.finish_login(id, inputs);
+                }
+                (_, Ok(_)) => {}
+                // The client connects again after a backoff, to any member.
+                (_, Err(why)) => self.close(now, id, &why, inputs),
+            }
+        }
     }
 
     /// Call this instead of [`Clients::serve`] until the node is open.

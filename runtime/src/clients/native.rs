@@ -1,12 +1,15 @@
 //! The native protocol on one connection: frames become inputs of the node.
 
 use iosdb_core::{
-    Caller, ConnectionId, Input, Time,
+    Caller, ConnectionId, Credentials, Input, Time,
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
 use iosdb_net::{PROGRESS_INTERVAL, Pipe};
 use std::collections::VecDeque;
+
+/// How many handshakes may wait for the login of their connection: one for each session that shares it.
+const HANDSHAKES_MAX: usize = 4096;
 
 /// Which requests reach the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +35,11 @@ pub(super) struct Native {
     uploading_since: Option<Time>,
     /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
+    /// The first request, if it is a login, until the gateway takes it.
+    pub(super) credentials: Option<Box<Credentials>>,
+    /// While a login is being verified: the tags of the `Members` requests. A client waits for their answers before it
+    /// sends anything else.
+    handshakes: Option<Vec<u64>>,
 }
 
 impl Native {
@@ -47,9 +55,24 @@ impl Native {
     ) -> Result<(), FrameError> {
         while let Some(mut request) = self.reader.read(&mut bytes, payloads)? {
             request.set_caller(caller);
+            if let Body::Login(credentials) = &request.body
+                && !self.is_known_to_node
+                && admission != Admission::Nothing
+            {
+                (self.credentials, self.handshakes) = (Some(credentials.clone()), Some(Vec::new()));
+                (self.is_known_to_node, self.is_identified) = (true, admission == Admission::All);
+                continue;
+            }
+            if let Some(tags) = &mut self.handshakes
+                && request.body == Body::Members
+                && tags.len() < HANDSHAKES_MAX
+            {
+                tags.push(request.tag);
+                continue;
+            }
             let refusal = match admission {
                 Admission::StatusOnly if !asks_for_status(&request) => Refusal::OVERLOADED,
-                Admission::Nothing => Refusal::NotReady,
+                _ if admission == Admission::Nothing || self.handshakes.is_some() => Refusal::NotReady,
                 _ => {
                     self.is_known_to_node = true;
                     self.is_identified |= admission == Admission::All;
@@ -60,6 +83,12 @@ impl Native {
             self.refusals.push(ClientResponse::Refused { request: request.key(), refusal });
         }
         Ok(())
+    }
+
+    /// Passes the requests that have waited for the login to the node.
+    pub(super) fn finish_login(&mut self, connection: ConnectionId, inputs: &mut VecDeque<Input>) {
+        let requests = self.handshakes.take().into_iter().flatten().map(|tag| ClientRequest::new(tag, Body::Members));
+        inputs.extend(requests.map(|request| Input::Client { connection, request }));
     }
 
     /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its request is
@@ -91,7 +120,7 @@ impl Native {
 
     /// Bytes held for the request that is still arriving.
     pub(super) fn memory(&self) -> usize {
-        self.reader.allocated_bytes()
+        self.reader.allocated_bytes() + self.handshakes.as_ref().map_or(0, |tags| size_of_val(&tags[..]))
     }
 }
 

@@ -203,8 +203,16 @@ impl Clients {
                 gateway.connect(id);
                 gateway.set_caller(id, connection.caller.clone());
                 gateway.set_scope(id, connection.scope());
+                if connection.is_confidential() {
+                    gateway.set_confidential(id);
+                }
             }
             deliver(&mut connection.protocol, &mut connection.caller, gateway, &first_bytes)?;
+        }
+        if let Protocol::Native(native) = &mut connection.protocol
+            && let Some(credentials) = native.credentials.take()
+        {
+            gateway.log_in(id, (connection.caller.clone(), connection.is_confidential()), *credentials);
         }
         match (result, &connection.protocol) {
             // An HTTP client may close its sending direction and still wait for the response.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | done | 200, with the reply, and its revision in the header `Ios-Revision`; see also [`keys`] |
 //! | definitely not done, because the request is not valid or too large | 400, 413 |
+//! | definitely not done, because the caller is unknown or lacks a right | 401, 403 |
 //! | definitely not done, for another reason | 503 |
 //! | unknown: it may have been executed, or may be executed later, but at most once | 504 |
 
@@ -13,6 +14,7 @@ use http::{Method, Request};
 use iosdb_core::{
     client::{Outcome, WhyNotDone},
     message::Refusal,
+    rights::Denial,
     service::Access,
 };
 use iosdb_gateway::percent_decoded;
@@ -88,9 +90,14 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
             ReplyFormat::Value => keys::value(reply),
             ReplyFormat::Written => keys::written(*revision, reply),
         },
+        Outcome::NotDone { why: why @ WhyNotDone::Refused(Refusal::Denied(Denial::NoUser | Denial::Credentials)) } => {
+            // After a challenge for `Basic`, a browser would keep a password and send it for any page.
+            Response::text(401, format!("not done: {why}")).with_header("WWW-Authenticate", "Bearer")
+        }
         Outcome::NotDone { why } => {
             let status = match why {
                 WhyNotDone::Refused(Refusal::Invalid(_)) => 400,
+                WhyNotDone::Refused(Refusal::Denied(_)) => 403,
                 WhyNotDone::Refused(Refusal::TooLarge { .. }) => 413,
                 _ => 503,
             };

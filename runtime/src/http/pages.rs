@@ -13,18 +13,19 @@ use crate::{
 };
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use iosdb_core::message::Report;
+use iosdb_core::{message::Report, rights::Right};
 use iosdb_gateway::{
     CallCounts, Scope, Version,
     browsers::{self, AllowedHosts},
 };
 
-/// What to do with a request.
+/// What to do with a request. Each route that reaches the state of the node says who may take it.
 pub(super) enum Route {
+    /// Anyone gets this response.
     Respond(Response),
-    /// Call [`render`] with the diagnostics of the node.
-    Render,
-    /// Send a command to the cluster.
+    /// Call [`render`] with the diagnostics of the node, if the caller has this right.
+    Render(Option<Right>),
+    /// Send a command to the cluster, whose store checks the caller.
     Execute(Command),
 }
 
@@ -71,7 +72,9 @@ pub(super) fn route(
         {
             Response::text(405, format!("{path} is read with GET or HEAD")).with_header("Allow", "GET, HEAD, OPTIONS")
         }
-        "/metrics" | "/readyz" | "/health" => return Route::Render,
+        // The monitoring address exists for scrapers, and has no TLS to protect their passwords.
+        "/metrics" if scope != Scope::Monitoring => return Route::Render(Some(Right::Monitor)),
+        "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
         _ => Response::text(404, format!("not found; {PATHS_HELP}")),

@@ -7,8 +7,14 @@ use super::{
 };
 use crate::{metrics::GatewayMetrics, seam::Diagnostics};
 use http::Uri;
-use iosdb_core::{Span, Time, client::ExecutionMode, message::ReadMode, service::Access};
+use iosdb_core::{
+    Span, Time,
+    client::{ExecutionMode, Outcome},
+    message::ReadMode,
+    service::Access,
+};
 use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
+use iosdb_store::auth::AuthRequest;
 use std::collections::BTreeMap;
 
 /// Time after which a command without a response is reported as having an unknown outcome.
@@ -21,6 +27,8 @@ pub(crate) struct Router {
     version: Version,
     /// The reply format of each command that has no outcome yet.
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
+    /// Requests for pages whose right is being checked.
+    unchecked_pages: BTreeMap<HttpRequestId, Uri>,
     /// Requests that wait for [`Router::render_pages`].
     pending_pages: Vec<(HttpRequestId, Uri)>,
     metrics: GatewayMetrics,
@@ -35,6 +43,7 @@ impl Router {
             participant_read,
             version,
             pending_commands: BTreeMap::new(),
+            unchecked_pages: BTreeMap::new(),
             pending_pages: Vec::new(),
             metrics,
             thread,
@@ -47,12 +56,22 @@ impl Router {
         for (id, outcome) in gateway.take_outcomes() {
             if let Some(reply_format) = self.pending_commands.remove(&id) {
                 gateway.respond_to(id, command::answer(&outcome, &reply_format).into_http());
+            } else if let Some(uri) = self.unchecked_pages.remove(&id) {
+                match outcome {
+                    Outcome::Done { .. } => self.pending_pages.push((id, uri)),
+                    refused => gateway.respond_to(id, command::answer(&refused, &ReplyFormat::Value).into_http()),
+                }
             }
         }
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
             match pages::route(&request, scope, gateway.allowed_hosts(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
-                Route::Render => self.pending_pages.push((id, request.uri().clone())),
+                Route::Render(Some(right)) if gateway.is_auth_enabled() => {
+                    self.unchecked_pages.insert(id, request.uri().clone());
+                    let (mode, check) = (ExecutionMode::Read(ReadMode::Stale), AuthRequest::Check(right).to_bytes());
+                    gateway.execute(now, id, caller, mode, check, now + COMMAND_TIMEOUT);
+                }
+                Route::Render(_) => self.pending_pages.push((id, request.uri().clone())),
                 Route::Execute(command) => {
                     let execution_mode = match command.access {
                         Access::Read if is_follower && self.participant_read => {
@@ -98,7 +117,7 @@ impl Router {
         for id in std::mem::take(&mut self.pending_commands).into_keys() {
             gateway.respond_to(id, Response::text(504, "outcome unknown: this member is stopping").into_http());
         }
-        for (id, _) in self.pending_pages.drain(..) {
+        for (id, _) in self.pending_pages.drain(..).chain(std::mem::take(&mut self.unchecked_pages)) {
             gateway.respond_to(id, Response::text(503, "not ready: this member is stopping").into_http());
         }
     }

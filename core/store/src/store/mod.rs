@@ -336,9 +336,6 @@ impl Service for Store {
         if access == Access::Read && required_access == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
         }
-        if Operation::auth_of(request).is_some_and(|it| it == crate::auth::AuthRequest::Enable) {
-            return Err(RequestError::Invalid("this version cannot turn authentication on".to_string()));
-        }
         if access == Access::Write && !self.users.is_available() && Operation::auth_of(request).is_some() {
             return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
         }

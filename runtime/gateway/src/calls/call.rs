@@ -31,6 +31,8 @@ const MEMORY_POLL_INTERVAL: Span = Span::millis(20);
 pub(crate) struct Call {
     pub(super) id: CallId,
     pub(super) caller: Caller,
+    /// Whether the connection may carry a password.
+    pub(super) is_confidential: bool,
     pub(super) inbox: Rc<RefCell<Inbox>>,
     pub(super) shared: Rc<RefCell<Shared>>,
 }
@@ -88,13 +90,19 @@ impl Call {
     /// Waits for the only message of a unary call, and counts it toward the call's memory until the call ends.
     pub async fn request(&self) -> Result<Bytes, Error> {
         let request = self.message().await.ok_or(error::MISSING_REQUEST)?;
-        if request.len() > SMALL_REQUEST_BYTES {
+        self.hold(request.len())?;
+        Ok(request)
+    }
+
+    /// Counts a request toward the call's memory until the call ends. Fails if there is no room for it.
+    pub fn hold(&self, bytes: usize) -> Result<(), Error> {
+        if bytes > SMALL_REQUEST_BYTES {
             if self.inbox.borrow().memory.total() > self.limits().request_memory_max {
                 return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
             }
-            self.charge_memory(request.len());
+            self.charge_memory(bytes);
         }
-        Ok(request)
+        Ok(())
     }
 
     /// The next event, or [`CallEvent::Timeout`] at `deadline`.
@@ -140,6 +148,11 @@ impl Call {
     /// Number of messages that have arrived so far.
     pub fn received_count(&self) -> u64 {
         self.inbox.borrow().received_count
+    }
+
+    /// Reports the result of a call that only identifies a caller.
+    pub fn report_caller(&self, caller: Caller) {
+        self.shared.borrow_mut().outputs.push(CallOutput::Identified(self.id, caller));
     }
 
     // ---- Sending.

@@ -1,6 +1,6 @@
 //! The inbox of a call: everything that has arrived for the call, and the memory that the call holds.
 
-use crate::ids::RequestId;
+use crate::{error::Error, ids::RequestId};
 use bytes::Bytes;
 use iosdb_core::{
     Revision,
@@ -53,6 +53,8 @@ pub(super) enum Completion {
     Node(ClientResponse),
     /// The result of a readiness check.
     Readiness(bool),
+    /// The hash of a password, or `None` if it does not match.
+    Password(Result<Option<String>, Error>),
 }
 
 /// Bytes buffered by one call. They count toward the total of all calls until the call is dropped.

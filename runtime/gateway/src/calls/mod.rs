@@ -9,12 +9,14 @@
 //! queued messages, and pauses its watches at the node. The [`crate::Gateway`] limits the memory of all calls together.
 
 mod call;
+mod identity;
 mod inbox;
 mod long_replies;
 mod requests;
 mod state;
 
 pub(crate) use call::Call;
+pub(crate) use identity::{Need, auth_reply, credentials_of};
 pub(crate) use inbox::CallEvent;
 pub(crate) use long_replies::LongReply;
 pub use requests::REQUEST_TIMEOUT;
@@ -25,6 +27,7 @@ use crate::{
     error::{self, Error},
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
+    passwords::{PasswordJob, PasswordResult},
     refusals::Limit,
     sessions::{StoreRequest, is_of_session, watch_connection},
     status::MemberStatus,
@@ -111,12 +114,27 @@ impl Calls {
     /// Whether any call is runnable, or has pending output.
     pub fn is_ready(&self) -> bool {
         let shared = self.shared.borrow();
-        !self.ready.is_empty() || !shared.outputs.is_empty() || shared.sessions.has_output()
+        !self.ready.is_empty()
+            || !shared.outputs.is_empty()
+            || shared.sessions.has_output()
+            || !shared.passwords.done.is_empty()
     }
 
     /// Whether the member has started.
     pub fn has_member_started(&self) -> bool {
         self.shared.borrow().member.is_some()
+    }
+
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.borrow().member.as_ref().is_some_and(|member| member.auth.is_enabled)
+    }
+
+    pub fn take_password_job(&mut self) -> Option<PasswordJob> {
+        self.shared.borrow_mut().passwords.job.take()
+    }
+
+    pub fn finish_password_job(&mut self, now: Time, result: Option<PasswordResult>) {
+        self.shared.borrow_mut().passwords.finish(now, result);
     }
 
     pub fn has_leader(&self) -> bool {
@@ -127,18 +145,22 @@ impl Calls {
     /// a leader, it ends the streaming calls that require a leader. Other calls continue: they might have written
     /// something, and ending them with the error `no leader` would tell the client that nothing was written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
-        let has_leader = member.status.leader.is_some();
+        let (has_leader, is_auth_enabled) = (member.status.leader.is_some(), member.auth.is_enabled);
         let compaction = self.compactor.as_mut().and_then(|compactor| compactor.check(now, &member));
         let mut shared = self.shared.borrow_mut();
         (shared.now, shared.member) = (now, Some(member));
         if let Some(revision) = compaction {
             let (payload, deadline) = (encode_list(&[Operation::Compact { revision }]).into(), now + REQUEST_TIMEOUT);
-            let (id, caller) = (shared.new_request(Recipient::Compactor), Caller::ANONYMOUS);
+            let id = shared.new_request(Recipient::Compactor);
+            let caller = if is_auth_enabled { Caller::member() } else { Caller::ANONYMOUS };
             let request =
                 StoreRequest { execution_mode: ExecutionMode::Write, caller, payload, deadline, is_urgent: true };
             shared.sessions.submit(now, id, request);
         }
         shared.sessions.wake(now);
+        if shared.passwords.deadline.is_some_and(|at| at <= now) {
+            shared.passwords.advance(now);
+        }
         while let Some((_, call)) = shared.timers.first().copied().filter(|(time, _)| *time <= now) {
             shared.timers.pop_first();
             self.ready.push_back(call);
@@ -160,6 +182,7 @@ impl Calls {
         let compaction = self.compactor.as_ref().map(Compactor::deadline);
         [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
+            .chain([shared.passwords.deadline])
             .flatten()
             .min()
     }
@@ -181,6 +204,11 @@ impl Calls {
 
     fn next_ready(&mut self) -> Option<CallId> {
         while self.ready.is_empty() {
+            let checked = self.shared.borrow_mut().passwords.done.pop_front();
+            if let Some((request, result)) = checked {
+                self.complete(request, Completion::Password(result));
+                continue;
+            }
             let (request, outcome) = self.shared.borrow_mut().sessions.next_outcome()?;
             self.complete(request, Completion::Store(outcome));
         }
@@ -193,11 +221,17 @@ impl Calls {
 
     // ---- The clients.
 
-    pub fn start(&mut self, caller: Caller, needs_leader: bool, serve: impl FnOnce(Call) -> CallFuture) -> CallId {
+    /// `is_confidential` says whether the connection of the caller may carry a password.
+    pub fn start(
+        &mut self,
+        (caller, is_confidential): (Caller, bool),
+        needs_leader: bool,
+        serve: impl FnOnce(Call) -> CallFuture,
+    ) -> CallId {
         self.last_call.0 += 1;
         let inbox = Inbox::new(self.memory.clone(), self.shared.borrow().limits.unread_bytes_max);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
-        let future = serve(Call { id, caller, inbox: inbox.clone(), shared: self.shared.clone() });
+        let future = serve(Call { id, caller, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader });
         self.leader_required_count += usize::from(needs_leader);
         self.ready.push_back(id);

@@ -161,14 +161,14 @@ impl Call {
     }
 
     /// Sends a request, and routes its responses to this call.
-    fn start_request(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
+    pub(super) fn start_request(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.new_request(Recipient::Call(self.id));
         send(shared, id);
         id
     }
 
-    async fn completion(&self, request: RequestId) -> Completion {
+    pub(super) async fn completion(&self, request: RequestId) -> Completion {
         poll_fn(|_| {
             let completions = &mut self.inbox.borrow_mut().completions;
             let index = completions.iter().position(|(id, _)| *id == request);

@@ -1,17 +1,19 @@
 //! The state that all calls share with their scheduler.
 
-use super::long_replies::LongReplies;
+use super::{identity::CachedToken, long_replies::LongReplies};
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
+    passwords::Passwords,
     sessions::Sessions,
     shared_events::SharedEvents,
     status::MemberStatus,
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{Span, Time, client::Outcome};
+use iosdb_core::{Caller, Span, Time, client::Outcome};
+use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often to check that the member has a leader, while a call depends on that.
@@ -23,6 +25,7 @@ pub(crate) enum CallOutput {
     Message(CallId, ReplyPart),
     End(CallId, Result<(), Error>),
     CheckReadiness(RequestId),
+    Identified(CallId, Caller),
     /// The outcome of a store request that was executed for the driver.
     Executed(HttpRequestId, Outcome),
 }
@@ -51,6 +54,8 @@ pub(super) struct Shared {
     pub outputs: Vec<CallOutput>,
     pub long_replies: LongReplies,
     pub events: SharedEvents,
+    pub passwords: Passwords,
+    pub tokens: BTreeMap<TokenHash, CachedToken>,
 }
 
 impl Shared {
@@ -69,6 +74,8 @@ impl Shared {
             outputs: Vec::new(),
             long_replies: LongReplies::default(),
             events: SharedEvents::default(),
+            passwords: Passwords::default(),
+            tokens: BTreeMap::new(),
         }
     }
 

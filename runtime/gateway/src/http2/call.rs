@@ -2,6 +2,7 @@
 
 use super::send_part;
 use crate::{
+    calls::credentials_of,
     error::{self, Code, Error},
     grpc::{self, PREFIX_LENGTH},
     shared_replies::SharedReplies,
@@ -66,7 +67,14 @@ impl Stream {
         });
         if end.is_none() {
             let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
-            events.push(Event::Open { stream, path: request.uri().path().to_owned(), user_agent, needs_leader });
+            let credentials = credentials_of(request.headers());
+            events.push(Event::Open {
+                stream,
+                path: request.uri().path().to_owned(),
+                user_agent,
+                credentials,
+                needs_leader,
+            });
         }
         Self {
             body: end.is_none().then(|| request.into_body()),

@@ -85,7 +85,7 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
 /// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
 /// is still catching up, or a leadership transfer.
-async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
+pub(super) async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.with_member(MemberStatus::is_learner) {
         return Err(error::NOT_SUPPORTED_FOR_LEARNER);
     }
@@ -125,7 +125,8 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
 /// Waits until the epoch of `change` is in force at this member. The change might not have been proposed at all.
 async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Roster, Error> {
     loop {
-        let roster = roster(call).await?;
+        // A denial would tell the client that nothing was done.
+        let roster = roster(call).await.map_err(|error| if error.is_denial() { error::TIMED_OUT } else { error })?;
         match roster.progress_of(change) {
             ChangeProgress::Done => return Ok(roster),
             ChangeProgress::Lost => {

@@ -1,6 +1,7 @@
 //! The services of etcd: one function for each method.
 
 mod alarms;
+mod auth;
 mod cluster;
 mod elections;
 pub(crate) mod health;
@@ -17,26 +18,33 @@ mod transactions;
 mod watches;
 
 use crate::{
-    calls::{Call, CallFuture},
+    calls::{Call, CallFuture, Need},
     error::{self, Error},
-    messages::{
-        etcdserverpb::{AuthDisableRequest, AuthDisableResponse, AuthStatusRequest, AuthStatusResponse},
-        mvccpb::KeyValue,
-    },
+    messages::mvccpb::KeyValue,
 };
 use bytes::Bytes;
+use iosdb_core::rights::Right;
 use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
+pub(crate) type Serve = fn(Call) -> CallFuture;
+
+const ANYONE: Need = Need::Nothing;
+const STORE: Need = Need::Store;
+const USER: Need = Need::Right(Right::User);
+const BACKUP: Need = Need::Right(Right::Backup);
+const OPERATE: Need = Need::Right(Right::Operate);
+const ROOT: Need = Need::Right(Right::Root);
+
 macro_rules! methods {
-    ($($path:literal => $serve:ident($function:path),)*) => {
+    ($($path:literal: $need:ident => $serve:ident($function:path),)*) => {
         /// The paths of all gRPC methods that are served.
         pub const METHODS: &[&str] = &[$($path,)*];
 
-        /// Returns the function that serves the gRPC method at `path`.
-        pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
+        /// Returns what the gRPC method at `path` needs, and the function that serves it. JSON has the same methods.
+        pub(crate) fn find(path: &str) -> Option<(Need, Serve)> {
             match path {
-                $($path => Some(|call| Box::pin($serve(call, $function))),)*
+                $($path => Some(($need, |call| Box::pin($serve(call, $function)))),)*
                 _ => None,
             }
         }
@@ -44,50 +52,58 @@ macro_rules! methods {
 }
 
 methods! {
-    "/etcdserverpb.KV/Range" => long_unary(kv::range),
-    "/etcdserverpb.KV/RangeStream" => long_unary(kv::range_stream),
-    "/etcdserverpb.KV/Put" => long_unary(kv::put),
-    "/etcdserverpb.KV/DeleteRange" => long_unary(kv::delete),
-    "/etcdserverpb.KV/Txn" => long_unary(kv::transaction),
-    "/etcdserverpb.KV/Compact" => unary(kv::compact),
-    "/etcdserverpb.Watch/Watch" => stream(watches::watch),
-    "/etcdserverpb.Lease/LeaseGrant" => unary(leases::grant),
-    "/etcdserverpb.Lease/LeaseRevoke" => unary(leases::revoke),
-    "/etcdserverpb.Lease/LeaseKeepAlive" => stream(leases::keep_alive),
-    "/etcdserverpb.Lease/LeaseTimeToLive" => long_unary(leases::time_to_live),
-    "/etcdserverpb.Lease/LeaseLeases" => long_unary(leases::list),
-    "/etcdserverpb.Cluster/MemberList" => unary(cluster::members),
-    "/etcdserverpb.Cluster/MemberAdd" => unary(cluster::add),
-    "/etcdserverpb.Cluster/MemberRemove" => unary(cluster::remove),
-    "/etcdserverpb.Cluster/MemberUpdate" => unary(cluster::update),
-    "/etcdserverpb.Cluster/MemberPromote" => unary(cluster::promote),
-    "/etcdserverpb.Maintenance/Status" => unary(maintenance::status),
-    "/etcdserverpb.Maintenance/Alarm" => unary(alarms::alarm),
-    "/etcdserverpb.Maintenance/Defragment" => unary(maintenance::defragment),
-    "/etcdserverpb.Maintenance/Hash" => unary(maintenance::hash),
-    "/etcdserverpb.Maintenance/HashKV" => unary(maintenance::hash_kv),
-    "/etcdserverpb.Maintenance/Snapshot" => stream(maintenance::snapshot),
-    "/etcdserverpb.Maintenance/MoveLeader" => unary(maintenance::move_leader),
-    "/etcdserverpb.Auth/AuthDisable" => unary(auth_disable),
-    "/etcdserverpb.Auth/AuthStatus" => unary(auth_status),
-    "/grpc.health.v1.Health/Check" => unary(health::check),
-    "/grpc.health.v1.Health/List" => unary(health::list),
-    "/grpc.health.v1.Health/Watch" => stream(health::watch),
-    "/v3lockpb.Lock/Lock" => unary(locks::lock),
-    "/v3lockpb.Lock/Unlock" => unary(locks::unlock),
-    "/v3electionpb.Election/Campaign" => unary(elections::campaign),
-    "/v3electionpb.Election/Proclaim" => unary(elections::proclaim),
-    "/v3electionpb.Election/Leader" => unary(elections::leader),
-    "/v3electionpb.Election/Observe" => stream(elections::observe),
-    "/v3electionpb.Election/Resign" => unary(elections::resign),
-}
-
-/// The error for a method that is not served.
-pub(crate) fn refusal(path: &str) -> Error {
-    match path.rsplit_once('/') {
-        Some(("/etcdserverpb.Auth", _)) => error::AUTH_NOT_ENABLED,
-        _ => error::UNKNOWN_METHOD,
-    }
+    "/etcdserverpb.KV/Range": STORE => long_unary(kv::range),
+    "/etcdserverpb.KV/RangeStream": STORE => long_unary(kv::range_stream),
+    "/etcdserverpb.KV/Put": STORE => long_unary(kv::put),
+    "/etcdserverpb.KV/DeleteRange": STORE => long_unary(kv::delete),
+    "/etcdserverpb.KV/Txn": STORE => long_unary(kv::transaction),
+    "/etcdserverpb.KV/Compact": ROOT => unary(kv::compact),
+    "/etcdserverpb.Watch/Watch": STORE => stream(watches::watch),
+    "/etcdserverpb.Lease/LeaseGrant": STORE => unary(leases::grant),
+    "/etcdserverpb.Lease/LeaseRevoke": STORE => unary(leases::revoke),
+    "/etcdserverpb.Lease/LeaseKeepAlive": STORE => stream(leases::keep_alive),
+    "/etcdserverpb.Lease/LeaseTimeToLive": STORE => long_unary(leases::time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases": STORE => long_unary(leases::list),
+    "/etcdserverpb.Cluster/MemberList": USER => unary(cluster::members),
+    "/etcdserverpb.Cluster/MemberAdd": OPERATE => unary(cluster::add),
+    "/etcdserverpb.Cluster/MemberRemove": OPERATE => unary(cluster::remove),
+    "/etcdserverpb.Cluster/MemberUpdate": OPERATE => unary(cluster::update),
+    "/etcdserverpb.Cluster/MemberPromote": OPERATE => unary(cluster::promote),
+    "/etcdserverpb.Maintenance/Status": USER => unary(maintenance::status),
+    "/etcdserverpb.Maintenance/Alarm": USER => unary(alarms::alarm),
+    "/etcdserverpb.Maintenance/Defragment": OPERATE => unary(maintenance::defragment),
+    "/etcdserverpb.Maintenance/Hash": ROOT => unary(maintenance::hash),
+    "/etcdserverpb.Maintenance/HashKV": ROOT => unary(maintenance::hash_kv),
+    "/etcdserverpb.Maintenance/Snapshot": BACKUP => stream(maintenance::snapshot),
+    "/etcdserverpb.Maintenance/MoveLeader": OPERATE => unary(maintenance::move_leader),
+    "/etcdserverpb.Auth/AuthDisable": ROOT => unary(auth::disable),
+    "/etcdserverpb.Auth/AuthStatus": USER => unary(auth::status),
+    "/grpc.health.v1.Health/Check": ANYONE => unary(health::check),
+    "/grpc.health.v1.Health/List": ANYONE => unary(health::list),
+    "/grpc.health.v1.Health/Watch": ANYONE => stream(health::watch),
+    "/v3lockpb.Lock/Lock": STORE => unary(locks::lock),
+    "/v3lockpb.Lock/Unlock": STORE => unary(locks::unlock),
+    "/v3electionpb.Election/Campaign": STORE => unary(elections::campaign),
+    "/v3electionpb.Election/Proclaim": STORE => unary(elections::proclaim),
+    "/v3electionpb.Election/Leader": STORE => unary(elections::leader),
+    "/v3electionpb.Election/Observe": STORE => stream(elections::observe),
+    "/v3electionpb.Election/Resign": STORE => unary(elections::resign),
+    // The simulator calls all methods above this line.
+    "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
+    "/etcdserverpb.Auth/Authenticate": ANYONE => unary(auth::authenticate),
+    "/etcdserverpb.Auth/UserAdd": ROOT => unary(auth::add_user),
+    "/etcdserverpb.Auth/UserGet": STORE => unary(auth::user),
+    "/etcdserverpb.Auth/UserList": ROOT => unary(auth::users),
+    "/etcdserverpb.Auth/UserDelete": ROOT => unary(auth::delete_user),
+    "/etcdserverpb.Auth/UserChangePassword": ROOT => unary(auth::change_password),
+    "/etcdserverpb.Auth/UserGrantRole": ROOT => unary(auth::grant_role),
+    "/etcdserverpb.Auth/UserRevokeRole": ROOT => unary(auth::revoke_role),
+    "/etcdserverpb.Auth/RoleAdd": ROOT => unary(auth::add_role),
+    "/etcdserverpb.Auth/RoleGet": STORE => unary(auth::role),
+    "/etcdserverpb.Auth/RoleList": ROOT => unary(auth::roles),
+    "/etcdserverpb.Auth/RoleDelete": ROOT => unary(auth::delete_role),
+    "/etcdserverpb.Auth/RoleGrantPermission": ROOT => unary(auth::grant_permission),
+    "/etcdserverpb.Auth/RoleRevokePermission": ROOT => unary(auth::revoke_permission),
 }
 
 /// Serves a method with one request and one reply.
@@ -116,15 +132,6 @@ async fn stream(call: Call, serve: impl AsyncFnOnce(&Call) -> Result<(), Error>)
 
 fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Error> {
     Q::decode(message).map_err(|_| error::BAD_MESSAGE)
-}
-
-/// Authentication is always off, so there is nothing to do.
-async fn auth_disable(call: &Call, _: AuthDisableRequest) -> Result<AuthDisableResponse, Error> {
-    Ok(AuthDisableResponse { header: call.local_header() })
-}
-
-async fn auth_status(call: &Call, _: AuthStatusRequest) -> Result<AuthStatusResponse, Error> {
-    Ok(AuthStatusResponse { header: call.local_header(), enabled: false, auth_revision: 1 })
 }
 
 // ---- Translation between the messages of etcd and those of the store.

@@ -81,8 +81,10 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
     ) -> Result<RequestResult, Error> {
         let outcome = self.call.submit(execution_mode, payload, false).await?;
         self.step(RecipeInput::Outcome { request, outcome: outcome.clone() });
-        Ok(error::result_of(outcome)
-            .and_then(|(revision, reply)| results(&reply).map(drop).map(|()| (revision, reply))))
+        match error::result_of(outcome) {
+            Err(error) if error.is_denial() => Err(error),
+            result => Ok(result.and_then(|(revision, reply)| results(&reply).map(drop).map(|()| (revision, reply)))),
+        }
     }
 
     async fn next_input(&mut self) -> Result<RecipeInput, Error> {

@@ -9,7 +9,7 @@
 //! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
 //! temporarily, the gateway reopens the watch at the revision where it stopped.
 
-use super::{decode, key_value, keys};
+use super::{decode, key_value, keys, request};
 use crate::{
     calls::{Call, CallEvent},
     error::{self, Code, Error},
@@ -29,7 +29,7 @@ use iosdb_core::{
     client::ExecutionMode,
     message::{ReadMode, Refusal},
 };
-use iosdb_store::{Event, Keys, List, Watch};
+use iosdb_store::{Event, Keys, List, Operation, Transaction, Watch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,7 +152,9 @@ impl WatchStream<'_> {
         };
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = keys(key, &create.range_end);
-        let refusal = if create.start_revision < 0 {
+        let refusal = if let Some(denial) = self.denial(keys).await {
+            Some(cancel_reason(&denial).into())
+        } else if create.start_revision < 0 {
             Some(error::COMPACTED.text)
         } else if matches!(keys, Keys::Between(first, end) if first >= end) {
             Some("mvcc: watcher range is empty".into())
@@ -203,6 +205,16 @@ impl WatchStream<'_> {
         Ok(())
     }
 
+    /// Why the caller may not watch `keys`. The member checks the watch too, but only after its `created` response.
+    async fn denial(&self, keys: Keys<'_>) -> Option<Error> {
+        if !self.call.auth_status().is_enabled {
+            return None;
+        }
+        // A branch needs its rights even if it is not taken.
+        let read = request(Transaction::default().otherwise(Operation::count(keys)).operation());
+        self.call.authorize(read).await.err().filter(Error::is_denial)
+    }
+
     /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
     /// read. Fails at a learner, which serves no such read, so that the client moves to another member.
     async fn current_revision(&mut self) -> Result<Revision, Error> {
@@ -212,7 +224,7 @@ impl WatchStream<'_> {
             let revision = loop {
                 match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
-                    Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER => return Err(error),
+                    Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER || error.is_denial() => return Err(error),
                     Err(_) => self.call.sleep(RETRY_DELAY).await,
                 }
             };
@@ -307,6 +319,7 @@ impl WatchStream<'_> {
                 self.call.count_refusal(Limit::Overload);
                 with_reason(error::TOO_MANY_REQUESTS.text.into_owned())
             }
+            Refusal::Denied(_) => with_reason(cancel_reason(&refusal.clone().into())),
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
@@ -426,6 +439,11 @@ impl StreamWatch {
         self.progress_target = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
     }
+}
+
+/// A denial as the Go client of etcd expects it in a response.
+fn cancel_reason(denial: &Error) -> String {
+    format!("rpc error: code = {:?} desc = {}", denial.code, denial.text)
 }
 
 /// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.

@@ -119,7 +119,12 @@ fn errors_have_the_status_of_their_code() {
             failure(Code::NotFound, "etcdserver: requested lease not found"),
         ),
         ("/v3/kv/nothing", "{}", 404, failure(Code::NotFound, "Not Found")),
-        ("/v3/auth/enable", "{}", 400, failure(Code::FailedPrecondition, "etcdserver: authentication is not enabled")),
+        (
+            "/v3/auth/authenticate",
+            "{}",
+            400,
+            failure(Code::FailedPrecondition, "etcdserver: authentication is not enabled"),
+        ),
     ] {
         assert_eq!(client.post(path, "", body), (status, answer), "{path} {body}");
     }

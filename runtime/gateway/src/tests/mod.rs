@@ -127,6 +127,7 @@ impl World {
             status,
             oldest_revision: self.store.oldest(),
             usage: self.store.usage(),
+            auth: self.store.auth_status(),
             storage: self.storage.clone(),
             unix_ns: 1_782_000_000_000_000_000,
         }

@@ -132,7 +132,7 @@ fn unsupported_methods_return_errors() {
     let mut world = World::new();
     let mut call = |path| world.call::<MemberAddResponse>(path, &MemberAddRequest::default()).unwrap_err();
     assert_eq!(
-        call("/etcdserverpb.Auth/UserAdd"),
+        call("/etcdserverpb.Auth/Authenticate"),
         (Code::FailedPrecondition, "etcdserver: authentication is not enabled".to_owned())
     );
     assert_eq!(call("/etcdserverpb.KV/Unheard").0, Code::Unimplemented);

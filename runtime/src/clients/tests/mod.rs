@@ -141,6 +141,7 @@ impl Fixture {
         self.clients.receive(self.now, self.poll.registry(), &mut self.inputs);
         while let Some(detail) = self.clients.needs_status(self.now) {
             let member = MemberStatus {
+                auth: Default::default(),
                 status: self.status.clone(),
                 oldest_revision: Revision(1),
                 usage: Default::default(),

@@ -190,17 +190,21 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
+/// Simulated clusters have no users, so the last methods in the gateway's table, which manage them, are no goals.
+const CALLED_METHODS: usize = METHODS.len() - 15;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();
-const FIRST_KIND: usize = FIRST_METHOD + METHODS.len();
+const FIRST_KIND: usize = FIRST_METHOD + CALLED_METHODS;
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 const FIRST_LOWERED: usize = FIRST_LIMIT + limits::COUNT;
 
 /// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
-    let marks = marks.chain(METHODS.iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")));
+    let marks = marks.chain(
+        METHODS[..CALLED_METHODS].iter().map(|path| (path.to_string(), "a method of etcd that the gateway serves")),
+    );
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
     let lowered = lowered::LOWERED.iter().map(|limit| (format!("limit_reached:{}", limit.key), "a limit of the code"));
     marks.chain(kinds).chain(limits::names().map(|name| (name, "a boundary value of a setting"))).chain(lowered)

@@ -115,7 +115,14 @@ impl World {
         let store = node.service().store().expect("only the store has etcd clients");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
         let (status, unix_ns) = (node.status(), self.now().0);
-        MemberStatus { status, oldest_revision: store.oldest(), usage: store.usage(), storage, unix_ns }
+        MemberStatus {
+            status,
+            oldest_revision: store.oldest(),
+            usage: store.usage(),
+            auth: store.auth_status(),
+            storage,
+            unix_ns,
+        }
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. The fault

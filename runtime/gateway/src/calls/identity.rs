@@ -1,0 +1,232 @@
+//! Finds out who the caller of a call is, and checks the rights that do not depend on keys.
+//!
+//! A token or a password becomes a user together with the version of that user's password. The store checks both
+//! whenever it executes a request, so nothing that is cached here outlives a new password or a deleted user. A stream
+//! does outlive its token.
+
+use super::{Call, inbox::Completion};
+use crate::{
+    error::{self, Error},
+    passwords::{PASSWORD_BYTES_MAX, PasswordJob},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
+use iosdb_core::{
+    Caller, Credentials, Index, Span, Time,
+    client::ExecutionMode,
+    message::ReadMode,
+    rights::{AuthStatus, Right},
+};
+use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TOKEN_TTL, TokenHash};
+use sha2::{Digest, Sha256};
+
+const CACHED_TOKENS_MAX: usize = 4096;
+/// For how long a token is accepted without asking the store again, in log time.
+const CACHE_TTL: Span = Span::secs(60);
+const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
+const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
+
+/// What a method needs while authentication is on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Need {
+    Nothing,
+    /// A user. The method gets all its data from requests to the store, which checks each of them.
+    Store,
+    Right(Right),
+}
+
+/// A token that the store has confirmed at this revision of users and roles.
+pub(super) struct CachedToken {
+    user: String,
+    version: u64,
+    until: Time,
+    revision: u64,
+}
+
+/// The header with the token or password of a request.
+pub(crate) fn credentials_of(headers: &HeaderMap) -> Option<HeaderValue> {
+    let mut value = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.clone();
+    value.set_sensitive(true);
+    Some(value)
+}
+
+/// The rest of a header that begins with `scheme`, in any case.
+fn strip_scheme<'h>(header: &'h str, scheme: &str) -> Option<&'h str> {
+    header.split_once(' ').filter(|(first, _)| first.eq_ignore_ascii_case(scheme)).map(|(_, rest)| rest)
+}
+
+fn decode_basic(encoded: &str) -> Option<Credentials> {
+    let text = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    text.split_once(':').map(|(user, password)| Credentials { user: user.into(), password: password.into() })
+}
+
+impl Call {
+    pub fn auth_status(&self) -> AuthStatus {
+        self.with_member(|member| member.auth)
+    }
+
+    /// Sets the caller by the `credentials` of the call, and checks what its method needs.
+    pub async fn admit(&mut self, credentials: Option<HeaderValue>, need: Need) -> Result<(), Error> {
+        if let Some(header) = credentials {
+            self.caller = self.identify(&header).await?;
+        }
+        match need {
+            _ if !self.auth_status().is_enabled => Ok(()),
+            Need::Nothing => Ok(()),
+            Need::Store if self.caller.borrowed().user().is_some() => Ok(()),
+            Need::Store => self.authorize(AuthRequest::Check(Right::User).to_bytes()).await,
+            Need::Right(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
+        }
+    }
+
+    /// Checks that the caller may make this read. This member may not know of a new right yet, so a denial counts only
+    /// after a linearizable read.
+    pub async fn authorize(&self, read: Bytes) -> Result<(), Error> {
+        match self.execute(STALE, read.clone()).await {
+            Err(error) if error.is_denial() => self.read_recent(read).await.map(drop),
+            result => result.map(drop),
+        }
+    }
+
+    /// Reads linearizably, or else from this member's state if it cannot reach a leader.
+    async fn read_recent(&self, read: Bytes) -> Result<Bytes, Error> {
+        match self.execute_or_read_locally(LINEARIZABLE, read.clone()).await {
+            Err(error) if error == error::NOT_SUPPORTED_FOR_LEARNER => self.execute(STALE, read).await,
+            result => result,
+        }
+        .map(|(_, reply)| reply)
+    }
+
+    /// The caller that a header stands for. Wrong credentials make a caller whom the store refuses.
+    pub async fn identify(&self, header: &HeaderValue) -> Result<Caller, Error> {
+        let header = header.to_str().unwrap_or_default();
+        match strip_scheme(header, "Basic").map(decode_basic) {
+            None => self.redeem(strip_scheme(header, "Bearer").unwrap_or(header)).await,
+            Some(_) if !self.auth_status().is_enabled => Ok(self.caller.clone()),
+            Some(Some(credentials)) => self.log_in(&credentials).await,
+            Some(None) => Ok(self.caller.rejected()),
+        }
+    }
+
+    /// The caller that a password stands for. A right password needs no quorum.
+    pub async fn log_in(&self, credentials: &Credentials) -> Result<Caller, Error> {
+        let version = self.verify(credentials, &[false, true]).await?;
+        Ok(self.caller_as(version.map(|version| (&*credentials.user, version))))
+    }
+
+    fn caller_as(&self, user: Option<(&str, u64)>) -> Caller {
+        let logged_in = user.and_then(|(name, version)| self.caller.logged_in(name, version).ok());
+        logged_in.unwrap_or_else(|| self.caller.rejected())
+    }
+
+    /// Returns the version of the password if it is right. For each of `attempts`, the hash is read again, and
+    /// linearizably if it is true.
+    async fn verify(&self, credentials: &Credentials, attempts: &[bool]) -> Result<Option<u64>, Error> {
+        let Credentials { user: name, password } = credentials;
+        self.check_password(password)?;
+        if Caller::check_user(name).is_err() {
+            return Ok(None);
+        }
+        let mut refuted = None;
+        for is_recent in attempts {
+            let (hash, version) = match self.read_as_member(AuthRequest::PasswordOf { name }, *is_recent).await? {
+                Ok(AuthReply::Password { hash, version }) => (hash, version),
+                _ if !self.auth_status().is_enabled => continue,
+                _ => (None, 0),
+            };
+            let is_new = refuted.replace(version) != Some(version);
+            if is_new && self.run_job(PasswordJob::Verify { password: password.clone(), hash }).await?.is_some() {
+                return Ok(Some(version));
+            }
+        }
+        if refuted.is_some() {
+            // The name is left out, because people type their passwords there.
+            tracing::warn!(caller = %self.caller, "a login has failed");
+        }
+        Ok(None)
+    }
+
+    /// Verifies a password, and returns a new token: a secret, and the index of the log entry that has its hash.
+    pub async fn issue_token(&self, credentials: &Credentials) -> Result<String, Error> {
+        let is_off = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
+        if !self.auth_status().is_enabled
+            && is_off(auth_reply(&self.read_recent(AuthRequest::Status.to_bytes()).await?)?)
+        {
+            return Err(error::AUTH_NOT_ENABLED);
+        }
+        let version = self.verify(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
+        let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
+        let request =
+            AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
+        match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
+            AuthReply::Issued(Index(index)) => Ok(format!("{secret}.{index}")),
+            _ => Err(error::UNEXPECTED_REPLY),
+        }
+    }
+
+    /// The caller that a token stands for. A token that is in use is renewed.
+    async fn redeem(&self, token: &str) -> Result<Caller, Error> {
+        let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
+        let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
+        let hash: TokenHash = Sha256::digest(secret).into();
+        let (revision, now, applied) = self.with_member(|it| (it.auth.revision, it.status.log_time, it.status.applied));
+        if let Some(cached) =
+            self.shared.borrow().tokens.get(&hash).filter(|it| it.revision == revision && now < it.until)
+        {
+            return Ok(self.caller_as(Some((&cached.user, cached.version))));
+        }
+        let found = self.read_as_member(AuthRequest::ShowToken { hash }, index > applied).await?;
+        let Ok(AuthReply::Token { user, version, end }) = found else { return Ok(self.caller.rejected()) };
+        if end.since(now) < Span(TOKEN_TTL.0 / 2 + CACHE_TTL.0) {
+            let deadline = self.now() + super::REQUEST_TIMEOUT;
+            self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
+        }
+        let (caller, tokens) = (self.caller_as(Some((&user, version))), &mut self.shared.borrow_mut().tokens);
+        if tokens.len() == CACHED_TOKENS_MAX {
+            tokens.pop_first();
+        }
+        tokens.insert(hash, CachedToken { user, version, until: end.min(now + CACHE_TTL), revision });
+        Ok(caller)
+    }
+
+    pub async fn hash_password(&self, password: String) -> Result<String, Error> {
+        self.check_password(&password)?;
+        self.run_job(PasswordJob::Hash { password }).await?.ok_or(error::UNEXPECTED_REPLY)
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), Error> {
+        if !self.is_confidential {
+            return Err(error::PASSWORD_IN_PLAIN_TEXT);
+        }
+        if password.len() > PASSWORD_BYTES_MAX { Err(error::PASSWORD_TOO_LONG) } else { Ok(()) }
+    }
+
+    async fn run_job(&self, job: PasswordJob) -> Result<Option<String>, Error> {
+        let address = self.caller.borrowed().address().map(|address| address.ip());
+        let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, address, job));
+        match self.completion(request).await {
+            Completion::Password(result) => result,
+            _ => Err(error::UNEXPECTED_REPLY),
+        }
+    }
+
+    async fn read_as_member(
+        &self,
+        request: AuthRequest<'_>,
+        is_recent: bool,
+    ) -> Result<Result<AuthReply, AuthError>, Error> {
+        let (member, read) = (self.as_member(), request.to_bytes());
+        auth_reply(&if is_recent { member.read_recent(read).await? } else { member.execute(STALE, read).await?.1 })
+    }
+
+    /// This call, for requests that the member makes itself.
+    fn as_member(&self) -> Call {
+        Call { caller: Caller::member(), inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
+    }
+}
+
+/// Any other reply is the brief form of a lost one, which counts as a timeout.
+pub(crate) fn auth_reply(reply: &[u8]) -> Result<Result<AuthReply, AuthError>, Error> {
+    AuthReply::from_reply(reply).ok_or(error::TIMED_OUT)
+}

@@ -1,0 +1,180 @@
+//! The service `Auth`. The first change of users or roles raises the cluster's level, if that is necessary.
+
+use super::cluster;
+use crate::{
+    calls::{Call, auth_reply},
+    error::{self, Code, Error},
+    messages::{
+        authpb::{self, permission::Type},
+        etcdserverpb::{self as pb, ResponseHeader},
+    },
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use iosdb_core::{
+    Credentials, Edit, USERS_LEVEL,
+    client::ExecutionMode,
+    message::{ReadMode, Refusal},
+    rights::AuthStatus,
+};
+use iosdb_store::auth::{Allow, AuthReply, AuthRequest, NEEDS_UPGRADE, Permission};
+
+async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {
+    let mode = if request.writes() { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
+    let (revision, reply) = match call.execute(mode, request.to_bytes()).await {
+        Err(error) if error == Refusal::Invalid(NEEDS_UPGRADE.into()).into() => {
+            cluster::change(call, Edit { level: USERS_LEVEL, ..Edit::default() }).await?;
+            // After this read, the state of this member has the new level.
+            call.current_revision().await?;
+            call.execute(mode, request.to_bytes()).await?
+        }
+        result => result?,
+    };
+    Ok((call.header(revision), auth_reply(&reply)??))
+}
+
+async fn names(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, Vec<String>), Error> {
+    let (header, AuthReply::Names(names)) = execute(call, request).await? else { return Err(error::UNEXPECTED_REPLY) };
+    Ok((header, names))
+}
+
+/// A member that has never seen a user answers this and [`status`] by itself.
+pub async fn disable(call: &Call, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Error> {
+    let has_users = call.auth_status().revision > 0;
+    let header = if has_users { execute(call, AuthRequest::Disable).await?.0 } else { call.local_header() };
+    Ok(pb::AuthDisableResponse { header })
+}
+
+pub async fn status(call: &Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Error> {
+    let (header, reply) = match call.auth_status() {
+        unused @ AuthStatus { revision: 0, .. } => (call.local_header(), AuthReply::Status(unused)),
+        _ => execute(call, AuthRequest::Status).await?,
+    };
+    let AuthReply::Status(status) = reply else { return Err(error::UNEXPECTED_REPLY) };
+    Ok(pb::AuthStatusResponse { header, enabled: status.is_enabled, auth_revision: status.revision + 1 })
+}
+
+pub async fn authenticate(call: &Call, login: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse, Error> {
+    let token = call.issue_token(&Credentials { user: login.name, password: login.password }).await?;
+    Ok(pb::AuthenticateResponse { header: call.local_header(), token })
+}
+
+/// The hash to store. `hashed` is a bcrypt hash in base64, and counts only without a `password`. An empty password
+/// is no password.
+async fn hash(call: &Call, password: String, hashed: &str) -> Result<Option<String>, Error> {
+    if !password.is_empty() {
+        return call.hash_password(password).await.map(Some);
+    }
+    let decoded = BASE64_STANDARD.decode(hashed).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let invalid = || Error::with_text(Code::InvalidArgument, "hashedPassword must be a bcrypt hash in base64");
+    if hashed.is_empty() {
+        Ok(None)
+    } else {
+        decoded.filter(|hash| hash.starts_with("$2")).map(Some).ok_or_else(invalid)
+    }
+}
+
+pub async fn add_user(call: &Call, add: pb::AuthUserAddRequest) -> Result<pb::AuthUserAddResponse, Error> {
+    if add.name.is_empty() {
+        return Err(error::NO_USER);
+    }
+    let has_password = add.options.is_none_or(|options| !options.no_password);
+    let hash = if has_password { hash(call, add.password, &add.hashed_password).await? } else { None };
+    let request = AuthRequest::AddUser { name: &add.name, password: hash.as_deref() };
+    Ok(pb::AuthUserAddResponse { header: execute(call, request).await?.0 })
+}
+
+pub async fn change_password(
+    call: &Call,
+    change: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse, Error> {
+    let hash = hash(call, change.password, &change.hashed_password).await?;
+    let request = AuthRequest::SetPassword { name: &change.name, password: hash.as_deref() };
+    Ok(pb::AuthUserChangePasswordResponse { header: execute(call, request).await?.0 })
+}
+
+pub async fn user(call: &Call, get: pb::AuthUserGetRequest) -> Result<pb::AuthUserGetResponse, Error> {
+    let (header, roles) = names(call, AuthRequest::ShowUser { name: &get.name }).await?;
+    Ok(pb::AuthUserGetResponse { header, roles })
+}
+
+pub async fn users(call: &Call, _: pb::AuthUserListRequest) -> Result<pb::AuthUserListResponse, Error> {
+    names(call, AuthRequest::Users).await.map(|(header, users)| pb::AuthUserListResponse { header, users })
+}
+
+pub async fn roles(call: &Call, _: pb::AuthRoleListRequest) -> Result<pb::AuthRoleListResponse, Error> {
+    names(call, AuthRequest::Roles).await.map(|(header, roles)| pb::AuthRoleListResponse { header, roles })
+}
+
+pub async fn add_role(call: &Call, add: pb::AuthRoleAddRequest) -> Result<pb::AuthRoleAddResponse, Error> {
+    if add.name.is_empty() {
+        return Err(error::EMPTY_ROLE);
+    }
+    Ok(pb::AuthRoleAddResponse { header: execute(call, AuthRequest::AddRole { name: &add.name }).await?.0 })
+}
+
+pub async fn role(call: &Call, get: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Error> {
+    let (header, reply) = execute(call, AuthRequest::ShowRole { name: &get.role }).await?;
+    let AuthReply::Permissions(permissions) = reply else { return Err(error::UNEXPECTED_REPLY) };
+    let to_message = |Permission { key, end, allow }| {
+        let kind = match allow {
+            Allow::Read => Type::Read,
+            Allow::Write => Type::Write,
+            Allow::ReadWrite => Type::Readwrite,
+        };
+        authpb::Permission { perm_type: kind.into(), key: key.into(), range_end: end.into() }
+    };
+    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(to_message).collect() })
+}
+
+pub async fn grant_permission(
+    call: &Call,
+    grant: pb::AuthRoleGrantPermissionRequest,
+) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
+    let permission = grant.perm.ok_or(error::NO_PERMISSION)?;
+    let allow = match Type::try_from(permission.perm_type).map_err(|_| error::INVALID_AUTH_MANAGEMENT)? {
+        Type::Read => Allow::Read,
+        Type::Write => Allow::Write,
+        Type::Readwrite => Allow::ReadWrite,
+    };
+    let request =
+        AuthRequest::GrantPermission { role: &grant.name, key: &permission.key, end: &permission.range_end, allow };
+    Ok(pb::AuthRoleGrantPermissionResponse { header: execute(call, request).await?.0 })
+}
+
+pub async fn revoke_permission(
+    call: &Call,
+    it: pb::AuthRoleRevokePermissionRequest,
+) -> Result<pb::AuthRoleRevokePermissionResponse, Error> {
+    Ok(pb::AuthRoleRevokePermissionResponse {
+        header: execute(call, AuthRequest::RevokePermission { role: &it.role, key: &it.key, end: &it.range_end })
+            .await?
+            .0,
+    })
+}
+
+pub async fn enable(call: &Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Error> {
+    Ok(pb::AuthEnableResponse { header: execute(call, AuthRequest::Enable).await?.0 })
+}
+
+pub async fn delete_user(call: &Call, it: pb::AuthUserDeleteRequest) -> Result<pb::AuthUserDeleteResponse, Error> {
+    Ok(pb::AuthUserDeleteResponse { header: execute(call, AuthRequest::DeleteUser { name: &it.name }).await?.0 })
+}
+
+pub async fn grant_role(call: &Call, it: pb::AuthUserGrantRoleRequest) -> Result<pb::AuthUserGrantRoleResponse, Error> {
+    Ok(pb::AuthUserGrantRoleResponse {
+        header: execute(call, AuthRequest::GrantRole { user: &it.user, role: &it.role }).await?.0,
+    })
+}
+
+pub async fn revoke_role(
+    call: &Call,
+    it: pb::AuthUserRevokeRoleRequest,
+) -> Result<pb::AuthUserRevokeRoleResponse, Error> {
+    Ok(pb::AuthUserRevokeRoleResponse {
+        header: execute(call, AuthRequest::RevokeRole { user: &it.name, role: &it.role }).await?.0,
+    })
+}
+
+pub async fn delete_role(call: &Call, it: pb::AuthRoleDeleteRequest) -> Result<pb::AuthRoleDeleteResponse, Error> {
+    Ok(pb::AuthRoleDeleteResponse { header: execute(call, AuthRequest::DeleteRole { name: &it.role }).await?.0 })
+}

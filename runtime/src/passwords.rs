@@ -1,0 +1,85 @@
+//! Hashes and verifies passwords. That takes tens of milliseconds, so it never happens on a thread that serves clients.
+
+use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, password_hash::SaltString};
+use iosdb_core::Time;
+use iosdb_gateway::{Gateway, PasswordJob, PasswordResult};
+use iosdb_net::random;
+use std::{
+    io,
+    sync::{Mutex, PoisonError},
+    thread::{self, JoinHandle},
+};
+
+/// A stored hash with a higher cost matches no password, because each attempt would occupy the worker for seconds.
+const BCRYPT_COST_MAX: u32 = 14;
+const ARGON2_COST_FACTOR_MAX: u32 = 4;
+
+/// Hashing takes one processor and 19 MiB in a process, however many threads serve clients.
+static WORKER: Mutex<()> = Mutex::new(());
+
+/// The Argon2id hash of a password with a new salt, as a PHC string.
+pub fn hash_password(password: &str) -> io::Result<String> {
+    let failed = |error: argon2::password_hash::Error| io::Error::other(error.to_string());
+    let salt = SaltString::encode_b64(&random()?.to_le_bytes()).map_err(failed)?;
+    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string())
+}
+
+fn is_match(password: &str, hash: &str) -> bool {
+    if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
+        return parts.get_cost() <= BCRYPT_COST_MAX && bcrypt::verify(password, hash).unwrap_or(false);
+    }
+    let is_affordable = |params: Params| {
+        params.m_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_M_COST
+            && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
+    };
+    PasswordHash::new(hash).is_ok_and(|hash| {
+        Params::try_from(&hash).is_ok_and(is_affordable)
+            && Argon2::default().verify_password(password.as_bytes(), &hash).is_ok()
+    })
+}
+
+fn run(job: PasswordJob) -> io::Result<PasswordResult> {
+    let _turn = WORKER.lock().unwrap_or_else(PoisonError::into_inner);
+    let hash = match job {
+        PasswordJob::Hash { password } => Some(hash_password(&password)?),
+        PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
+        PasswordJob::Verify { password, hash: None } => hash_password(&password).map(|_| None)?,
+    };
+    let entropy = [random()?.to_le_bytes(), random()?.to_le_bytes()];
+    Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("these are 32 bytes") })
+}
+
+/// Runs the jobs of one gateway, each on a thread of its own. Starting that costs far less than the job.
+#[derive(Default)]
+pub(crate) struct PasswordWorker(Option<JoinHandle<io::Result<PasswordResult>>>);
+
+impl PasswordWorker {
+    /// Passes on the result of a job that has ended, and starts the next one.
+    pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
+        if let Some(thread) = self.0.take_if(|thread| thread.is_finished()) {
+            let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            gateway.finish_password_job(now, result.ok());
+        }
+        while let Some(job) = gateway.take_password_job() {
+            match thread::Builder::new().name("password".into()).spawn(|| run(job)) {
+                Ok(thread) => self.0 = Some(thread),
+                Err(_) => gateway.finish_password_job(now, None),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_right_password_matches_an_affordable_hash() {
+        let argon2 = hash_password("secret").unwrap();
+        let bcrypt = bcrypt::hash_with_salt("secret", 4, [7; 16]).unwrap().format_for_version(bcrypt::Version::TwoA);
+        assert_ne!(argon2, hash_password("secret").unwrap());
+        assert!([&argon2, &bcrypt].iter().all(|hash| is_match("secret", hash) && !is_match("Secret", hash)));
+        let costly = [argon2.replace("t=2", "t=4000000000"), bcrypt.replace("$04$", "$31$")];
+        assert!(costly.iter().map(String::as_str).chain(["", "secret"]).all(|hash| !is_match("secret", hash)));
+    }
+}
