@@ -1,7 +1,7 @@
 //! The interface between a client and its driver, and the client's options.
 
 use crate::{
-    caller::Caller,
+    caller::{Caller, Credentials},
     ids::{ClusterId, NodeId, Revision, SessionId},
     message::{ClientRequest, ClientResponse, ReadMode, Refusal},
     options::OptionError,
@@ -312,6 +312,8 @@ pub struct ClientOptions {
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.
     pub program: String,
+    /// The user as whom the driver logs in on each connection.
+    pub credentials: Option<Credentials>,
 }
 
 impl Default for ClientOptions {
@@ -327,6 +329,7 @@ impl Default for ClientOptions {
             keep_alive_percent: 33,
             suggest_election_after: 4,
             program: String::new(),
+            credentials: None,
         }
     }
 }

@@ -47,12 +47,14 @@ mod transaction;
 mod worker;
 
 pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range, Store, Watch};
+pub use driver::set_default_credentials;
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
 pub use iosdb_core::{
-    Addresses, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
+    Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
     client::{ClientOptions, WhyNotDone, WhyUnknown},
     message::Refusal,
+    rights::Denial,
 };
 pub use iosdb_net::tls::ClientTls as Tls;
 #[cfg(feature = "tls")]

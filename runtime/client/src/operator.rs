@@ -131,6 +131,7 @@ impl Operator {
     fn roster_at(&self, endpoint: &str) -> Result<Roster, String> {
         match ask_member(self.cluster, self.target(endpoint), &ClientRequest::new(0, Admin::Roster), ROSTER_TIMEOUT) {
             Ok(ClientResponse::Roster { roster, .. }) => Ok(*roster),
+            Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
             Ok(_) => Err("it gave an unexpected answer".to_owned()),
             Err(error) => Err(io::Error::from(error).to_string()),
         }

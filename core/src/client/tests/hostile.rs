@@ -71,6 +71,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let given_endpoints = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
+            credentials: None,
             try_timeout: Span::millis(20),
             backoff_min: Span::millis(1),
             backoff_max: Span::millis(8),

@@ -8,6 +8,7 @@ use iosdb_core::{
     Caller, ClusterId, Span, Time,
     client::ClusterChoice,
     message::{Admin, Body, ClientRequest, ClientResponse, Report, Status},
+    rights::Need,
     wire::{Encoder, FrameError, FrameReader, Kind, SmallPayloads},
 };
 use iosdb_net::{
@@ -63,7 +64,7 @@ pub fn ask_report(target: impl Into<Target>, timeout: Span) -> io::Result<Report
 
 /// Sends a request that needs no session, and returns the node's first response.
 pub fn ask(target: impl Into<Target>, request: &ClientRequest, timeout: Span) -> Result<ClientResponse, AskError> {
-    DirectConnection::open(&target.into(), timeout)?.ask(request)
+    DirectConnection::open(&target.into(), timeout)?.ask_first(request)
 }
 
 /// Like [`ask`], but sends the request only if the node belongs to `cluster`.
@@ -115,7 +116,7 @@ impl DirectConnection {
     /// Connects to a node. Fails unless the node belongs to `cluster`.
     pub fn to_member(cluster: ClusterId, target: &Target, timeout: Span) -> io::Result<Self> {
         let mut connection = Self::open(target, timeout)?;
-        match connection.ask(&ClientRequest::new(0, Body::Members))? {
+        match connection.handshake()? {
             ClientResponse::Members { cluster: Some(actual), .. } if actual.id == cluster => Ok(connection),
             ClientResponse::Members { cluster: Some(actual), .. } => {
                 Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", actual.id)))
@@ -143,11 +144,31 @@ impl DirectConnection {
         Ok(Self { socket, tls: tls.map_err(AskError::NotDelivered)?, clock, deadline })
     }
 
+    /// Asks for the members, after a login if the process has a user. The answer comes once the password is verified.
+    fn handshake(&mut self) -> io::Result<ClientResponse> {
+        let login = super::login::login_request(None, self.tls.is_some(), self.socket.peer_addr())?;
+        Ok(self.exchange(login, &ClientRequest::new(0, Body::Members))?)
+    }
+
+    /// Sends the only request of a new connection. A probe of an unknown port carries no password.
+    fn ask_first(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+        if super::login::has_default() && request.body.need() != Need::Nothing {
+            self.handshake().map_err(AskError::NotDelivered)?;
+        }
+        self.ask(request)
+    }
+
     /// Sends a request and returns the first response.
     pub fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+        self.exchange(None, request)
+    }
+
+    fn exchange(&mut self, login: Option<ClientRequest>, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
-        let frame = encoder.encode(&request).map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
+        let frames = login.iter().chain([&request]).map(|request| encoder.encode(request).map(|frame| frame.concat()));
+        let frame: Vec<_> =
+            frames.collect::<Result<_, _>>().map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
         self.send(&frame.concat()).and_then(|()| self.read_response()).map_err(AskError::NoAnswer)
     }
 

@@ -25,6 +25,7 @@
 
 mod direct;
 mod inputs;
+mod login;
 mod routes;
 mod shared_connection;
 
@@ -32,18 +33,20 @@ pub use direct::{
     AskError, DirectConnection, TLS_FAILED, Target, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect,
     find_cluster,
 };
+pub use login::set_default_credentials;
 
 use crate::Tls;
 use bytes::Bytes;
 use direct::{OTHER_CLUSTER, decode_error};
 use inputs::Inputs;
 use iosdb_core::{
-    ClusterId, Revision, Span, Time,
+    ClusterId, Credentials, Revision, Span, Time,
     client::{
         Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
         WatchEnd, WatchId,
     },
-    message::ClientResponse,
+    message::{ClientResponse, Refusal},
+    rights::Denial,
     wire::Encoder,
 };
 use iosdb_net::{
@@ -157,6 +160,7 @@ pub struct Driver {
     next_operation: u64,
     next_lane: usize,
     in_flight_max: usize,
+    credentials: Option<Credentials>,
     inputs: Inputs,
     encoder: Encoder,
     /// `lane_inputs` and `out` are empty between steps. They are kept to reuse their memory.
@@ -232,6 +236,7 @@ impl Driver {
             next_operation: 0,
             next_lane: 0,
             in_flight_max: options.client.in_flight_max,
+            credentials: options.client.credentials,
             inputs: Inputs::new(options.sessions),
             encoder: Encoder::default(),
             lane_inputs: Vec::new(),
@@ -630,6 +635,12 @@ impl Driver {
                     {
                         return self.try_next_address(key, error);
                     }
+                    let peer = connection.stream.socket().peer_addr();
+                    match login::login_request(self.credentials.as_ref(), self.tls.is_some(), peer) {
+                        Ok(login) => (login.and_then(|login| self.encoder.encode_for_one(&login).ok()).into_iter())
+                            .for_each(|frame| connection.stream.push(frame)),
+                        Err(error) => return self.try_next_address(key, error),
+                    }
                     connection.is_established = true;
                     self.connection_errors.remove(&connection.address);
                     for (lane, endpoint) in &connection.lanes {
@@ -642,7 +653,10 @@ impl Driver {
         }
         let SharedConnection { stream, lanes, is_ready, has_unsent, last_notified_at, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
+        let mut is_logged_out = false;
         let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
+            is_logged_out |=
+                matches!(response, ClientResponse::Refused { refusal: Refusal::Denied(Denial::Credentials), .. });
             if response.is_announcement() {
                 for (&lane, &endpoint) in &*lanes {
                     inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
@@ -665,6 +679,8 @@ impl Driver {
             enqueue_once(&mut self.connections_to_flush, has_unsent, key);
         }
         match read {
+            // The password may be right by the time of the next request, which logs in on a new connection.
+            Ok(()) if is_logged_out => _ = self.drop_connection(key),
             Ok(()) if stream.is_readable() => {
                 *is_ready = true;
                 self.ready_connections.push(key);
@@ -703,13 +719,19 @@ impl Driver {
         self.connections_to_flush = unsent;
     }
 
-    fn on_disconnect(&mut self, key: u64, lost: &StreamError) {
-        let Some(connection) = self.connections.remove(key) else { return };
-        tracing::debug!(address = connection.address, %lost, "disconnected");
-        for (lane, endpoint) in connection.lanes {
+    /// Closes a connection for all its lanes.
+    fn drop_connection(&mut self, key: u64) -> Option<SharedConnection> {
+        let connection = self.connections.remove(key)?;
+        for (&lane, &endpoint) in &connection.lanes {
             self.lanes[lane].connection_keys[endpoint.0] = None;
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
+        Some(connection)
+    }
+
+    fn on_disconnect(&mut self, key: u64, lost: &StreamError) {
+        let Some(connection) = self.drop_connection(key) else { return };
+        tracing::debug!(address = connection.address, %lost, "disconnected");
         let error = match lost {
             StreamError::Frame(error) => decode_error(*error).to_string(),
             StreamError::Pipe(PipeError::Tls(why)) => format!("{TLS_FAILED}: {why}"),

@@ -162,6 +162,7 @@ pub struct Cluster {
 impl Cluster {
     pub fn client_options(&self) -> ClientOptions {
         ClientOptions {
+            credentials: None,
             try_timeout: self.client_retry,
             suggest_election_after: self.suggest_election_after,
             in_flight_max: self.client_in_flight,

@@ -1,0 +1,47 @@
+//! The login with which a connection begins.
+
+use iosdb_core::{
+    Credentials,
+    message::{Body, ClientRequest},
+};
+use std::{io, net::SocketAddr, sync::OnceLock};
+
+static DEFAULT: OnceLock<Credentials> = OnceLock::new();
+
+/// Makes all later connections of this process log in as this user, unless their
+/// [`ClientOptions`](crate::ClientOptions) name another one. Returns false if a default was set before.
+pub fn set_default_credentials(credentials: Credentials) -> bool {
+    DEFAULT.set(credentials).is_ok()
+}
+
+pub(super) fn has_default() -> bool {
+    DEFAULT.get().is_some()
+}
+
+/// The first request of a connection to `peer`, if there is a user. Fails if others could read the password.
+pub(super) fn login_request(
+    own: Option<&Credentials>,
+    has_tls: bool,
+    peer: io::Result<SocketAddr>,
+) -> io::Result<Option<ClientRequest>> {
+    let Some(credentials) = own.or(DEFAULT.get()) else { return Ok(None) };
+    if !has_tls && !peer?.ip().to_canonical().is_loopback() {
+        return Err(io::Error::other("a password needs TLS, or a loopback address; with ios, add --cacert FILE"));
+    }
+    Ok(Some(ClientRequest::new(0, Body::Login(Box::new(credentials.clone())))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_does_not_leave_the_machine_in_plain_text() {
+        let credentials = Credentials { user: "ada".into(), password: "marker".into() };
+        let login = |peer: &str| login_request(Some(&credentials), false, Ok(peer.parse().unwrap()));
+        assert!(login("10.0.0.1:7200").is_err());
+        assert!(login_request(Some(&credentials), true, Ok("10.0.0.1:7200".parse().unwrap())).is_ok());
+        let request = login("127.0.0.1:7200").unwrap().unwrap();
+        assert!(!format!("{request} {request:?}").contains("marker"));
+    }
+}
