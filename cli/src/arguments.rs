@@ -20,6 +20,7 @@ use crate::{
     output,
     quorum::Quorum,
     recover::arguments::Recover,
+    users::UsersCommand,
 };
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
@@ -234,6 +235,8 @@ pub enum Command {
     /// List the members, or replace a lost disk
     #[command(subcommand)]
     Member(MemberCommand),
+    #[command(flatten)]
+    Users(UsersCommand),
     /// Explain a quorum system: quorum sizes, tolerated failures, load; or why it is unsafe
     #[command(before_help = "Examples:\n  ios quorum majority -n 3\n  ios quorum fixed:2 -n 5\n  \
                              ios quorum weighted:3,1,1,1/q2=4/q1=3 -n 4\n  ios quorum grid:2x3 -n 6\n  \
@@ -277,6 +280,23 @@ impl Command {
             Command::Kv(command) => command.reads(),
             _ => matches!(self, Command::Repl | Command::Bench(Bench::Run(_) | Bench::Sweep(_))),
         }
+    }
+
+    /// Whether the command may connect to a cluster, and so needs the password of `--user`.
+    pub fn connects(&self) -> bool {
+        use Command::{Completion, Config, Dev, Fsck, Init, Inspect, Internal, Restore, Version};
+        !matches!(
+            self,
+            Init(_)
+                | Dev(_)
+                | Internal(_)
+                | Restore(_)
+                | Config(_)
+                | Inspect { .. }
+                | Fsck { .. }
+                | Completion { .. }
+                | Version
+        )
     }
 
     /// Whether the command accepts `--output`.

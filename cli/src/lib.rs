@@ -44,6 +44,8 @@ mod cluster;
 mod member;
 mod new_disk;
 mod recover;
+mod login;
+mod users;
 
 pub use children::program::own_path;
 pub use inspect::problems;
@@ -78,6 +80,9 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     }
     logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
     start_tls(&mut global, &mut command)?;
+    if command.as_ref().is_none_or(Command::connects) {
+        global.login.apply()?;
+    }
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(
@@ -100,6 +105,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Transfer { to } => transfer::run(&global, to),
         Command::Cluster(command) => cluster::run(&global, &command),
         Command::Member(command) => member::run(&global, &command),
+        Command::Users(command) => users::run(&global, &command),
         Command::Bench(Bench::Disk(disk)) => bench::disk(&global, &disk),
         Command::Bench(Bench::Put(put)) => bench::put(&global, &put),
         Command::Bench(Bench::Run(run)) => bench::run(&global, &run),

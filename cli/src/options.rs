@@ -48,6 +48,8 @@ pub struct Global {
     /// Log at this level: error, warn, info, debug, trace, or a filter such as iosdb_server=debug
     #[arg(long, global = true, value_name = "LEVEL", env = "IOS_LOG")]
     pub log: Option<String>,
+    #[command(flatten, next_help_heading = GLOBAL_HEADING)]
+    pub login: crate::login::LoginOptions,
 }
 
 impl Global {
@@ -131,6 +133,9 @@ pub struct Serve {
     #[arg(long, alias = "listen-metrics", value_name = "HOST:PORT", env = "IOS_METRICS")]
     #[arg(value_parser = address)]
     pub metrics: Option<String>,
+    /// Let `ios` on this machine act as root without a password, to replace a lost one
+    #[arg(long)]
+    pub root_on_loopback: bool,
     /// Stop cleanly when standard input ends, for example when the parent process dies
     #[arg(long)]
     pub until_eof: bool,

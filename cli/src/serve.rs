@@ -104,7 +104,14 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     }
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
-    let server = Server::start(config_of(&file, id, data.clone()), empty_store(&file));
+    let mut config = config_of(&file, id, data.clone());
+    if serve.root_on_loopback {
+        tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
+        config.clients.root_on_loopback = true;
+        // A leader elsewhere would not trust the client, so this member must not redirect it.
+        config.options.participant = iosdb_core::Participant::Forward;
+    }
+    let server = Server::start(config, empty_store(&file));
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
     spawn_thread("free memory", allocator::return_free_memory)?;
@@ -246,6 +253,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
         metrics: member.metrics_listen_address().cloned(),
         tls: file.tls.for_clients(id),
         aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
+        root_on_loopback: false,
     };
     ServerConfig {
         node: id,

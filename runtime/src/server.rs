@@ -89,6 +89,8 @@ pub struct ClientPorts {
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
+    /// Native clients on this machine are `root` unless they log in. It is the way out of a lost password.
+    pub root_on_loopback: bool,
 }
 
 /// Why a server cannot start. The messages say what to do.
@@ -302,7 +304,7 @@ fn client_side_builder(
         let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
         let router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
-        Clients::new(limits, gateway, router, metrics.0.clone())
+        Clients::new(limits, gateway, router, metrics.0.clone()).with_root_on_loopback(config.clients.root_on_loopback)
     }
 }
 

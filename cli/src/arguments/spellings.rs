@@ -48,7 +48,6 @@ const TRANSLATIONS: &[(&str, &str)] = &[
     ("print", "ls"),
 ];
 
-const NO_USERS: &str = "Ios has no users, roles or passwords: whoever reaches its ports may read and write";
 const USE_ENDPOINTS: &str = "to select a member: ios --endpoints HOST:PORT COMMAND";
 const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
@@ -58,7 +57,7 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("alarm", "an alarm clears when its cause is gone. To see all problems and their remedies: ios doctor"),
-    ("auth|user|role|acl", NO_USERS),
+    ("acl", "to give a user the keys with a prefix: ios user add NAME --prefix PREFIX"),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
     ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),
     ("endpoint hashkv", "members compare their states automatically. To see whether all is well: ios doctor"),
@@ -129,7 +128,7 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("member", "--peer-urls|--learner", "start it with ios serve --id ID --join HOST:PORT, then: ios member add ID"),
     (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
     (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the whole wait"),
-    (ANY, "--user|--password|--pass|-a", NO_USERS),
+    (ANY, "--pass|-a", "to log in: ios --user NAME COMMAND, with the password in IOS_PASSWORD"),
     (ANY, "--key", "the private key of --cert is --cert-key FILE, and that of --etcd-cert is --etcd-key FILE"),
     (ANY, "--tls|--insecure-transport|--insecure-skip-tls-verify", "--cacert FILE turns on TLS, and verifies members"),
     (ANY, "--discovery-srv|--discovery-srv-name|--insecure-discovery|-d|-p|-u", USE_ENDPOINTS),

@@ -149,7 +149,7 @@ fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
 fn unsupported_commands_suggest_the_ios_equivalent() {
     for (line, advice) in [
         ("alarm list", "ios doctor"),
-        ("user add root", "no users"),
+        ("acl setuser ada", "ios user add"),
         ("defrag", "ios compact"),
         ("endpoint hashkv", "ios doctor"),
         ("move-leader 3", "ios transfer --to n2"),

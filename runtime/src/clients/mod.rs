@@ -87,6 +87,7 @@ pub(crate) struct Clients {
     gateway: Gateway,
     router: Router,
     password_worker: PasswordWorker,
+    root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
@@ -118,6 +119,7 @@ impl Clients {
             gateway,
             router,
             password_worker: PasswordWorker::default(),
+            root_on_loopback: false,
             is_open: false,
             readable: VecDeque::new(),
             handshakes: VecDeque::new(),
@@ -133,6 +135,11 @@ impl Clients {
             unidentified_log: LogLimiter::default(),
             error_log: LogLimiter::default(),
         }
+    }
+
+    /// See [`ClientPorts::root_on_loopback`](crate::ClientPorts::root_on_loopback).
+    pub(crate) fn with_root_on_loopback(self, root_on_loopback: bool) -> Self {
+        Self { root_on_loopback, ..self }
     }
 
     /// Adds a listener. Its connections are allowed to make the requests in `scope`.

@@ -206,6 +206,8 @@ impl Clients {
                 if connection.is_confidential() {
                     gateway.set_confidential(id);
                 }
+            } else if self.root_on_loopback && connection.is_loopback() {
+                connection.caller = connection.caller.with_user(iosdb_store::auth::ROOT).expect("the name is valid");
             }
             deliver(&mut connection.protocol, &mut connection.caller, gateway, &first_bytes)?;
         }

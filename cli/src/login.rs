@@ -1,0 +1,77 @@
+//! The user as whom `ios` logs in, and the input of passwords.
+
+use crate::exit::{CommandError, Exit};
+use clap::Args;
+use iosdb_core::Credentials;
+use iosdb_gateway::PASSWORD_BYTES_MAX;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use std::{
+    fmt,
+    io::{self, IsTerminal, Write},
+};
+
+#[derive(Args, Clone)]
+pub struct LoginOptions {
+    /// Log in as this user. On a terminal, a missing password is asked for
+    #[arg(long, global = true, value_name = "NAME[:PASSWORD]", env = "IOS_USER", hide_env_values = true)]
+    user: Option<String>,
+    /// The password of --user. Prefer the variable: other users of the machine can see a command line
+    #[arg(long, global = true, value_name = "PASSWORD", env = "IOS_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+}
+
+/// Either option may hold a password.
+impl fmt::Debug for LoginOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LoginOptions").finish_non_exhaustive()
+    }
+}
+
+impl LoginOptions {
+    /// Makes all later connections of this process log in.
+    pub fn apply(&self) -> Result<(), CommandError> {
+        let Some(text) = self.user.as_deref() else { return Ok(()) };
+        let (user, password) = match (text.split_once(':'), &self.password) {
+            (Some((user, password)), _) => (user, password.to_owned()),
+            (None, Some(password)) => (text, password.clone()),
+            (None, None) if io::stdin().is_terminal() => (text, read_line("Password: ")?),
+            (None, None) => return Err(usage("--user needs a password; set IOS_PASSWORD, or use a terminal")),
+        };
+        iosdb_client::set_default_credentials(Credentials { user: user.to_owned(), password: checked(password)? });
+        Ok(())
+    }
+}
+
+/// Asks for a new password twice on a terminal. Otherwise the password is the first line of standard input.
+pub fn read_new_password(user: &str) -> Result<String, CommandError> {
+    let password = checked(read_line(&format!("New password of {user}: "))?)?;
+    if io::stdin().is_terminal() && read_line("The same again: ")? != password {
+        return Err(usage("the two passwords differ; nothing was changed"));
+    }
+    Ok(password)
+}
+
+fn checked(password: String) -> Result<String, CommandError> {
+    let is_valid = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
+    is_valid.then_some(password).ok_or_else(|| usage(&format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")))
+}
+
+fn usage(why: &str) -> CommandError {
+    CommandError::new(Exit::Usage, why)
+}
+
+/// Reads a line of standard input. A terminal shows `prompt`, and not the line.
+fn read_line(prompt: &str) -> Result<String, CommandError> {
+    let (stdin, mut line) = (io::stdin(), String::new());
+    let mut read = || -> io::Result<usize> {
+        let Ok(usual) = tcgetattr(&stdin) else { return stdin.read_line(&mut line) };
+        let mut silent = usual.clone();
+        silent.local_modes = (usual.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+        tcsetattr(&stdin, OptionalActions::Now, &silent)?;
+        let result = io::stderr().write_all(prompt.as_bytes()).and_then(|()| stdin.read_line(&mut line));
+        tcsetattr(&stdin, OptionalActions::Now, &usual)?;
+        result
+    };
+    read().map_err(|error| CommandError::system("read a password", error))?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}

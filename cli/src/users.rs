@@ -1,0 +1,319 @@
+//! `ios user`, `ios role` and `ios auth`. A new password is hashed here, so it never leaves this process.
+
+use crate::{
+    cluster,
+    connection::Connection,
+    exit::{CommandError, Exit},
+    login::read_new_password,
+    options::{Format, Global},
+    output::{line, notice},
+};
+use clap::{Args, Subcommand};
+use iosdb_core::{Edit, USERS_LEVEL, service::Access};
+use iosdb_store::{
+    Keys,
+    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, ROOT},
+};
+use serde_json::{Value, json};
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum UsersCommand {
+    /// Add, change or list users
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Add, change or list roles, which give users their rights
+    #[command(subcommand)]
+    Role(RoleCommand),
+    /// Turn authentication on or off
+    #[command(subcommand)]
+    Auth(AuthCommand),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum UserCommand {
+    /// Add a user. The password comes from the terminal, or else from the first line of standard input
+    #[command(before_help = "Examples:\n  ios user add root\n  ios user add billing --prefix billing/")]
+    Add {
+        /// The name, which is also the common name in the user's certificate
+        name: String,
+        /// Also add a role with the user's name, which may read and write the keys with this prefix
+        #[arg(long, value_name = "PREFIX")]
+        prefix: Option<String>,
+        /// Grant this role. The user root gets the role root anyway
+        #[arg(long, value_name = "ROLE")]
+        role: Vec<String>,
+        /// Set no password, so that the user needs a certificate
+        #[arg(long)]
+        no_password: bool,
+    },
+    /// Delete a user, whose logins and watches end at once
+    #[command(before_help = "Example:\n  ios user delete billing")]
+    Delete(Name),
+    /// Set a new password, which ends the user's logins and tokens
+    #[command(before_help = "Example:\n  ios user passwd billing")]
+    Passwd(Name),
+    /// Give a role to a user
+    #[command(alias = "grant-role", before_help = "Example:\n  ios user grant ada ios:operator")]
+    Grant(UserAndRole),
+    /// Take a role from a user
+    #[command(alias = "revoke-role", before_help = "Example:\n  ios user revoke ada ios:operator")]
+    Revoke(UserAndRole),
+    /// Show the roles of a user, with their rights
+    #[command(alias = "get", before_help = "Example:\n  ios user show billing")]
+    Show(Name),
+    /// List the names of all users
+    #[command(before_help = "Example:\n  ios user list")]
+    List,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum RoleCommand {
+    /// Add a role without rights
+    #[command(before_help = "Example:\n  ios role add readers")]
+    Add(Name),
+    /// Delete a role, and take it from its users
+    #[command(before_help = "Example:\n  ios role delete readers")]
+    Delete(Name),
+    /// Let a role read or write some keys
+    #[command(alias = "grant-permission", before_help = "Example:\n  ios role grant readers read config/ --prefix")]
+    Grant {
+        #[command(flatten)]
+        role: Name,
+        /// read, write or readwrite
+        #[arg(value_name = "RIGHT", value_parser = allow)]
+        allow: Allow,
+        #[command(flatten)]
+        keys: KeysArguments,
+    },
+    /// Take back a right, named by the same keys as in its grant
+    #[command(alias = "revoke-permission", before_help = "Example:\n  ios role revoke readers config/ --prefix")]
+    Revoke {
+        #[command(flatten)]
+        role: Name,
+        #[command(flatten)]
+        keys: KeysArguments,
+    },
+    /// Show the rights of a role
+    #[command(alias = "get", before_help = "Example:\n  ios role show readers")]
+    Show(Name),
+    /// List the names of all roles, with the built-in ones
+    #[command(before_help = "Example:\n  ios role list")]
+    List,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum AuthCommand {
+    /// Require a user for every request. The user root must exist
+    #[command(before_help = "Example:\n  ios auth enable")]
+    Enable,
+    /// Let everybody do everything. Users and roles are kept
+    #[command(before_help = "Example:\n  ios auth disable --user root")]
+    Disable,
+    /// Show whether authentication is on
+    #[command(before_help = "Example:\n  ios auth status")]
+    Status,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Name {
+    /// The name of the user or role
+    name: String,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct UserAndRole {
+    /// The name of the user
+    name: String,
+    /// A role that was added, or root, ios:operator, ios:backup or ios:monitor
+    role: String,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct KeysArguments {
+    /// One key, or the first of several
+    key: String,
+    /// The keys from KEY up to this one, which is left out
+    #[arg(conflicts_with = "prefix")]
+    end: Option<String>,
+    /// All keys that begin with KEY
+    #[arg(long)]
+    prefix: bool,
+}
+
+const ALLOWS: [(&str, Allow); 3] = [("read", Allow::Read), ("write", Allow::Write), ("readwrite", Allow::ReadWrite)];
+
+fn allow(text: &str) -> Result<Allow, &'static str> {
+    ALLOWS.iter().find(|(name, _)| *name == text).map(|(_, allow)| *allow).ok_or("choose read, write or readwrite")
+}
+
+/// The key and the end of a permission for a prefix.
+fn bounds_of_prefix(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    match Keys::with_prefix(prefix, b"", &mut Vec::new()) {
+        Keys::Between(key, end) => (key.to_vec(), end.to_vec()),
+        all => (all.first().max(b"\0").to_vec(), vec![0]),
+    }
+}
+
+impl KeysArguments {
+    fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
+        let (key, end) = (self.key.as_bytes(), self.end.as_deref().unwrap_or_default());
+        if self.prefix { bounds_of_prefix(key) } else { (key.to_vec(), end.into()) }
+    }
+}
+
+/// What a command prints: as lines, and as JSON.
+type Printed = (Vec<String>, Value);
+
+struct Session<'g> {
+    global: &'g Global,
+    connection: Connection,
+}
+
+pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError> {
+    let mut session = Session { global, connection: Connection::open(global)? };
+    let (lines, value) = match command {
+        UsersCommand::User(command) => session.user(command),
+        UsersCommand::Role(command) => session.role(command),
+        UsersCommand::Auth(command) => session.auth(command),
+    }?;
+    session.connection.close();
+    if global.output == Some(Format::Json) {
+        line(value)?
+    } else {
+        lines.iter().try_for_each(line)?
+    }
+    Ok(Exit::Ok)
+}
+
+impl Session<'_> {
+    fn user(&mut self, command: &UserCommand) -> Result<Printed, CommandError> {
+        match command {
+            UserCommand::Add { name, prefix, role, no_password } => {
+                let hash = if *no_password { None } else { Some(new_hash(name)?) };
+                let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
+                self.equip(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
+                    error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
+                    error
+                })
+            }
+            UserCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteUser { name }),
+            UserCommand::Passwd(Name { name }) => {
+                self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(name)?) })
+            }
+            UserCommand::Grant(UserAndRole { name, role }) => self.change(AuthRequest::GrantRole { user: name, role }),
+            UserCommand::Revoke(UserAndRole { name, role }) => {
+                self.change(AuthRequest::RevokeRole { user: name, role })
+            }
+            UserCommand::Show(Name { name }) => {
+                let (mut lines, mut roles) = (Vec::new(), serde_json::Map::new());
+                for role in self.names(AuthRequest::ShowUser { name })? {
+                    let (rights, value) = self.rights(&role)?;
+                    lines.push(role.clone());
+                    lines.extend(rights.iter().map(|right| format!("  {right}")));
+                    roles.insert(role, value);
+                }
+                Ok((lines, json!({ "roles": roles })))
+            }
+            UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
+        }
+    }
+
+    /// Gives a new user its roles.
+    fn equip(&mut self, user: &str, prefix: Option<&str>, roles: &[String]) -> Result<(), CommandError> {
+        if let Some((key, end)) = prefix.map(|prefix| bounds_of_prefix(prefix.as_bytes())) {
+            self.change(AuthRequest::AddRole { name: user })?;
+            self.change(AuthRequest::GrantPermission { role: user, key: &key, end: &end, allow: Allow::ReadWrite })?;
+        }
+        let mut roles = roles.iter().map(String::as_str).chain((prefix.is_some() || user == ROOT).then_some(user));
+        roles.try_for_each(|role| self.change(AuthRequest::GrantRole { user, role }).map(drop))
+    }
+
+    fn role(&mut self, command: &RoleCommand) -> Result<Printed, CommandError> {
+        match command {
+            RoleCommand::Add(Name { name }) => self.change(AuthRequest::AddRole { name }),
+            RoleCommand::Delete(Name { name }) => self.change(AuthRequest::DeleteRole { name }),
+            RoleCommand::Grant { role, allow, keys } => {
+                let (key, end) = &keys.bounds();
+                self.change(AuthRequest::GrantPermission { role: &role.name, key, end, allow: *allow })
+            }
+            RoleCommand::Revoke { role, keys } => {
+                let (key, end) = &keys.bounds();
+                self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
+            }
+            RoleCommand::Show(Name { name }) => self.rights(name),
+            RoleCommand::List => {
+                let mut names = self.names(AuthRequest::Roles)?;
+                names.extend(BUILT_IN_ROLES.map(|(name, _)| name.to_owned()));
+                names.sort();
+                names.dedup();
+                Ok((names.clone(), json!(names)))
+            }
+        }
+    }
+
+    fn auth(&mut self, command: &AuthCommand) -> Result<Printed, CommandError> {
+        let is_enabled = match command {
+            AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
+            AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
+            AuthCommand::Status => matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(it) if it.is_enabled),
+        };
+        Ok((
+            vec![format!("authentication is {}", if is_enabled { "on" } else { "off" })],
+            json!({ "enabled": is_enabled }),
+        ))
+    }
+
+    fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {
+        let AuthReply::Permissions(permissions) = self.ask(AuthRequest::ShowRole { name })? else {
+            return Err(unexpected());
+        };
+        let (lines, values): (Vec<_>, Vec<_>) = permissions.iter().map(describe).unzip();
+        Ok((lines, values.into()))
+    }
+
+    fn names(&mut self, request: AuthRequest<'_>) -> Result<Vec<String>, CommandError> {
+        if let AuthReply::Names(names) = self.ask(request)? { Ok(names) } else { Err(unexpected()) }
+    }
+
+    fn change(&mut self, request: AuthRequest<'_>) -> Result<Printed, CommandError> {
+        match self.ask(request) {
+            Err(error) if error.message.contains(NEEDS_UPGRADE) => {
+                cluster::edit(self.global, &Edit { level: USERS_LEVEL, ..Edit::default() }, false)?;
+                notice(format_args!("the cluster has level {USERS_LEVEL} now, which users need"));
+                // After this read, the state of the member that answers has the new level.
+                self.ask(AuthRequest::Status).and_then(|_| self.ask(request))
+            }
+            result => result,
+        }?;
+        Ok((vec!["OK".to_owned()], json!({})))
+    }
+
+    fn ask(&mut self, request: AuthRequest<'_>) -> Result<AuthReply, CommandError> {
+        let access = if request.writes() { Access::Write } else { Access::Read };
+        let answer = self.connection.ask(access, request.to_bytes())?;
+        let not_done = |error: AuthError| CommandError::new(Exit::NotDone, format!("not done: {error}"));
+        AuthReply::from_reply(&answer.reply).ok_or_else(unexpected)?.map_err(not_done)
+    }
+}
+
+fn new_hash(user: &str) -> Result<String, CommandError> {
+    iosdb_server::hash_password(&read_new_password(user)?)
+        .map_err(|error| CommandError::system("hash a password", error))
+}
+
+fn unexpected() -> CommandError {
+    CommandError::new(Exit::Error, "the answer does not match the request")
+}
+
+/// A permission in the words of `ios role grant`, and as JSON.
+fn describe(Permission { key, end, allow }: &Permission) -> (String, Value) {
+    let right = ALLOWS.iter().find(|(_, other)| other == allow).expect("all are listed").0;
+    let (first, last) = (key.escape_ascii().to_string(), end.escape_ascii().to_string());
+    let keys = match (&key[..], &end[..]) {
+        (b"\0", b"\0") => "'' --prefix".to_owned(),
+        (_, b"") => first.clone(),
+        _ if bounds_of_prefix(key).1 == *end => format!("{first} --prefix"),
+        _ => format!("{first} {last}"),
+    };
+    (format!("{right} {keys}"), json!({ "right": right, "key": first, "end": last }))
+}

@@ -1,0 +1,263 @@
+//! Calls every method of every door without a user, with wrong credentials, and as a user without rights.
+
+use super::{as_root, basic, protected, token};
+use crate::fixture::{connect, http::ask, pages};
+use bytes::Bytes;
+use iosdb_core::{
+    Credentials, Index, Revision, Sequence, Span,
+    journal::SnapshotSeal,
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    rights::Denial,
+    wire::{Encoder, FrameReader, SmallPayloads},
+};
+use iosdb_gateway::{METHODS, client::Client};
+use iosdb_store::{Keys, Operation, Watch, auth::AuthRequest, encode};
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    task::Poll,
+};
+
+const NO_USER: &str = "etcdserver: user name is empty";
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+const FORBIDDEN: &str = "etcdserver: permission denied";
+/// The methods of etcd that every user may call.
+const FOR_USERS: [&str; 5] = ["LeaseGrant", "MemberList", "Status", "Alarm", "AuthStatus"];
+
+/// A length-delimited field of a protobuf message.
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    [&[number << 3 | 2, bytes.len() as u8], bytes].concat()
+}
+
+/// A valid request about the key `k`, or about the lease 7, which belongs to root.
+fn request_of(method: &str) -> Vec<u8> {
+    let key = field(1, b"k");
+    match method {
+        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Lock" | "Unlock" | "Campaign" | "Leader" | "Observe" => key,
+        "Txn" => field(3, &field(4, &field(3, &field(1, &key)))),
+        "Watch" => field(1, &key),
+        "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" => vec![8, 7, 16, 1],
+        "Proclaim" | "Resign" => field(1, &[key, field(2, b"k")].concat()),
+        _ => Vec::new(),
+    }
+}
+
+/// The first message of the reply, or the error.
+fn grpc(address: SocketAddr, path: &str, token: Option<&str>) -> String {
+    let (mut socket, mut client, mut call) = (connect(address), Client::new("http://h"), None);
+    let headers = Vec::from_iter(token.map(|token| ("token", token)));
+    loop {
+        if call.is_none() {
+            call = client.open(path, &headers).unwrap();
+            if let Some(call) = &mut call {
+                call.send_encoded(&if path.contains("Health") { vec![] } else { request_of(name_of(path)) });
+                call.close();
+            }
+        }
+        client.advance().unwrap();
+        match call.as_mut().map(|call| call.poll_encoded()) {
+            Some(Poll::Ready(Ok(message))) => return String::from_utf8_lossy(&message.unwrap()).into_owned(),
+            Some(Poll::Ready(Err(error))) => return error.text,
+            _ => socket.write_all(&client.take_output()).unwrap(),
+        }
+        let mut buffer = [0; 4096];
+        let length = socket.read(&mut buffer).unwrap();
+        client.receive(&buffer[..length]);
+    }
+}
+
+fn name_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap()
+}
+
+/// Each method of etcd that has a path in the JSON gateway, with that path.
+fn json_paths() -> Vec<(String, String)> {
+    let files = [
+        "api/etcdserverpb/rpc",
+        "server/etcdserver/api/v3lock/v3lockpb/v3lock",
+        "server/etcdserver/api/v3election/v3electionpb/v3election",
+    ];
+    let definitions = files.map(|file| pages::read(&format!("runtime/gateway/proto/etcd/{file}.proto"))).concat();
+    let path_of = |text: &str| {
+        let (name, rest) = text.split_once('(')?;
+        let is_served = METHODS.iter().any(|path| name_of(path) == name.trim());
+        Some((name.trim().to_owned(), rest.split_once("post: \"")?.1.split('"').next()?.to_owned()))
+            .filter(|_| is_served)
+    };
+    definitions.split("  rpc ").filter_map(path_of).collect()
+}
+
+/// The response up to the end of its first object. A watch does not end by itself.
+fn json(address: SocketAddr, path: &str, token: Option<&str>) -> String {
+    let key = r#"{"key": "aw==", "name": "aw=="}"#;
+    let nested = format!(r#""failure": [{{"request_range": {key}}}], "create_request": {key}, "leader": {key}"#);
+    let id = if path.ends_with("lease/grant") { 0 } else { 7 };
+    let body = format!(r#"{{"key": "aw==", "name": "aw==", "ID": {id}, "keys": true, {nested}}}"#);
+    let header = token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"));
+    let (mut socket, mut response) = (connect(address), String::new());
+    write!(socket, "POST {path} HTTP/1.1\r\nHost: h\r\n{header}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    while !response.contains('}') {
+        let mut buffer = [0; 4096];
+        let length = socket.read(&mut buffer).unwrap();
+        assert!(length > 0, "{response}");
+        response += &String::from_utf8_lossy(&buffer[..length]);
+    }
+    response
+}
+
+#[test]
+fn every_method_of_etcd_and_every_route_checks_its_caller() {
+    let (cluster, leader) = protected(3);
+    let address = cluster.etcd_address((leader + 1) % 3);
+    let root = basic("root");
+    assert_eq!(ask(address, "POST /v3/lease/grant", &root, br#"{"ID": 7, "TTL": 600}"#).0, 200);
+    assert_eq!(ask(address, "POST /v3/kv/put", &root, br#"{"key": "aw==", "value": "MQ==", "lease": 7}"#).0, 200);
+    let (eve, paths) = (token(cluster.etcd_address(leader), "eve"), json_paths());
+    assert!(paths.len() >= METHODS.len() - 4, "only the health checks and RangeStream may lack a path");
+    let forged = format!("{}.1", "0".repeat(32));
+    for (token, refusal) in [(None, NO_USER), (Some(&*forged), INVALID_TOKEN), (Some(&*eve), FORBIDDEN)] {
+        let by_grpc = METHODS.iter().map(|path| (name_of(path), *path, grpc(address, path, token)));
+        let by_json = paths.iter().map(|(name, path)| (&**name, &**path, json(address, path, token)));
+        for (name, path, answer) in by_grpc.chain(by_json) {
+            let is_open = path.contains("Health") || refusal == FORBIDDEN && FOR_USERS.contains(&name);
+            let expected = if name == "Authenticate" { "authentication failed" } else { refusal };
+            assert!(
+                if is_open { !answer.contains("etcdserver") } else { answer.contains(expected) },
+                "{path}: {answer}"
+            );
+        }
+    }
+    let routes = ["GET /keys/k", "HEAD /keys/k", "PUT /keys/k", "DELETE /keys/k", "GET /request/get/k", "GET /metrics"];
+    for (header, status) in [("", 401), ("Authorization: x\r\n", 401), (&basic("eve"), 403), (&root, 200)] {
+        routes.iter().for_each(|route| assert_eq!(ask(address, route, header, b"").0, status, "{route} {header}"));
+        assert_eq!(ask(address, "POST /request", header, b"put k 2").0, status);
+        for open in ["GET /livez", "GET /readyz", "GET /health", "GET /version"] {
+            assert_eq!(ask(address, open, header, b"").0, 200, "{open}");
+        }
+    }
+    assert_eq!(ask(address, "POST /v3/maintenance/alarm", &basic("eve"), br#"{"action": 1, "alarm": 2}"#).0, 403);
+    as_root(&cluster, &["user", "passwd", "eve"]);
+    assert_eq!(grpc(cluster.etcd_address(leader), "/etcdserverpb.KV/Range", Some(&eve)), INVALID_TOKEN);
+}
+
+/// A connection of the native protocol.
+struct Native(TcpStream);
+
+impl Native {
+    fn open(address: SocketAddr, login: Option<(&str, &str)>) -> Self {
+        let mut native = Self(connect(address));
+        if let Some((user, password)) = login {
+            native.send(Body::Login(Box::new(Credentials { user: user.into(), password: password.into() })));
+        }
+        assert!(matches!(native.ask(Body::Members), ClientResponse::Members { .. }));
+        native
+    }
+
+    fn send(&mut self, body: Body) {
+        self.0.write_all(&Encoder::default().encode(&ClientRequest::new(0, body)).unwrap().concat()).unwrap();
+    }
+
+    fn ask(&mut self, body: impl Into<Body>) -> ClientResponse {
+        self.send(body.into());
+        self.receive()
+    }
+
+    fn receive(&mut self) -> ClientResponse {
+        let (mut reader, mut payloads, mut byte) = (FrameReader::default(), SmallPayloads::default(), [0]);
+        loop {
+            self.0.read_exact(&mut byte).unwrap();
+            if let Some(response) = reader.read(&mut &byte[..], &mut payloads).unwrap() {
+                return response;
+            }
+        }
+    }
+
+    fn register(&mut self) -> iosdb_core::SessionId {
+        let ClientResponse::Registered { session, .. } = self.ask(Body::Register) else { panic!("no session") };
+        session
+    }
+}
+
+fn refusal(response: ClientResponse) -> Option<Refusal> {
+    if let ClientResponse::Refused { refusal, .. } = response { Some(refusal) } else { None }
+}
+
+fn write(session: iosdb_core::SessionId, payload: Bytes) -> Body {
+    Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::secs(9), payload }
+}
+
+fn watch() -> Body {
+    Body::Watch { from: Revision(1), credit: 1000, payload: Watch::new(Keys::One(b"k")).to_bytes() }
+}
+
+#[test]
+fn every_native_request_checks_its_caller() {
+    let (cluster, leader) = protected(1);
+    let open = |login| Native::open(cluster.client_address(leader), login);
+    let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
+    let ClientResponse::Roster { roster, .. } = root.ask(Admin::Roster) else { panic!("no roster") };
+    let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1, length: 1, checksum: 0 };
+    let read = |mode, payload| Body::Read { mode, payload };
+    let privileged: [Body; 11] = [
+        write(session, encode(&[Operation::put(b"k", b"")]).unwrap()),
+        write(session, AuthRequest::Disable.to_bytes()),
+        read(ReadMode::Leader, get.clone()),
+        read(ReadMode::Stale, get.clone()),
+        read(ReadMode::Stale, AuthRequest::ShowUser { name: "root" }.to_bytes()),
+        watch(),
+        Admin::Report.into(),
+        Admin::Transfer { to: None }.into(),
+        Admin::ChangeMembers { change: Box::new(roster.as_change()), force: true }.into(),
+        Admin::Snapshot { above: Index(0) }.into(),
+        Admin::SnapshotBlock { seal, number: 0 }.into(),
+    ];
+    let for_users: [Body; 6] = [
+        Admin::Status.into(),
+        Admin::Roster.into(),
+        Body::Suggest,
+        Body::Register,
+        Body::KeepAlive { session },
+        Body::Close { session },
+    ];
+    for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
+        let mut stranger = open(login);
+        for body in privileged.iter().chain(&for_users) {
+            assert_eq!(refusal(stranger.ask(body.clone())), Some(Refusal::Denied(denial)), "{body:?}");
+        }
+    }
+    let forbidden = Some(Refusal::Denied(Denial::Forbidden));
+    privileged.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), forbidden, "{body:?}"));
+    for_users.iter().for_each(|body| assert_eq!(refusal(eve.ask(body.clone())), None, "{body:?}"));
+    assert_eq!(refusal(root.ask(read(ReadMode::Stale, AuthRequest::PasswordOf { name: "eve" }.to_bytes()))), forbidden);
+}
+
+#[test]
+fn sessions_have_owners_and_a_watch_ends_with_its_right() {
+    let (cluster, leader) = protected(1);
+    let open = |login| Native::open(cluster.client_address(leader), Some(login));
+    let (mut eve, mut root) = (open(("eve", "marker-eve")), open(("root", "marker-root")));
+    let session = root.register();
+    let secret = write(session, encode(&[Operation::get(b"secret")]).unwrap());
+    assert_eq!(refusal(root.ask(secret.clone())), None);
+    for body in [secret.clone(), Body::KeepAlive { session }, Body::Close { session }] {
+        assert_eq!(refusal(eve.ask(body)), Some(Refusal::Expired));
+    }
+    assert_eq!(refusal(root.ask(secret)), None);
+
+    // The session of the gateway stays that of the member, although eve's write is the first in it.
+    as_root(&cluster, &["role", "add", "r"]);
+    as_root(&cluster, &["role", "grant", "r", "readwrite", "other"]);
+    as_root(&cluster, &["user", "grant", "eve", "r"]);
+    assert_eq!(ask(cluster.http_address(0), "PUT /keys/other", &basic("eve"), b"").0, 200);
+    let last = eve.register().index.0;
+    for index in 1..last {
+        eve.ask(Body::Close { session: iosdb_core::SessionId { index: Index(index), position: 0 } });
+    }
+    assert_eq!(ask(cluster.http_address(0), "PUT /keys/other", &basic("root"), b"").0, 200);
+
+    as_root(&cluster, &["role", "grant", "r", "read", "k"]);
+    assert_eq!(refusal(eve.ask(watch())), None);
+    as_root(&cluster, &["role", "revoke", "r", "k"]);
+    assert_eq!(refusal(eve.receive()), Some(Refusal::Denied(Denial::Forbidden)));
+}

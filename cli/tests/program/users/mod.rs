@@ -1,0 +1,138 @@
+//! Tests of users and roles against real members. The password of each user is `marker-NAME`.
+
+mod doors;
+
+use crate::fixture::{
+    Cluster, IOS, assert_success, clean, code_and_text, eventually,
+    http::ask,
+    pages::{script, transcript},
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use iosdb_client::{ClientOptions, Credentials, Denial, Refusal, Store, StoreError, WhyNotDone};
+use std::{
+    fs,
+    io::Write,
+    net::SocketAddr,
+    path::Path,
+    process::{Command, Output, Stdio},
+    time::Duration,
+};
+
+fn with_input(command: &mut Command, input: &str) -> Output {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // The command need not read its input.
+    let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+    child.wait_with_output().unwrap()
+}
+
+fn command_of(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
+    let mut command = cluster.command(arguments);
+    command.env("IOS_USER", user).env("IOS_PASSWORD", format!("marker-{user}")).env("IOS_TIMEOUT", "15s");
+    command
+}
+
+/// Runs a command that must succeed. A new password is that of the user in the third argument.
+fn as_root(cluster: &Cluster, arguments: &[&str]) {
+    let password = format!("marker-{}\n", arguments.get(2).unwrap_or(&""));
+    assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
+}
+
+/// A cluster with authentication, and its leader. The user `eve` has no role.
+fn protected(members: u8) -> (Cluster, u8) {
+    let cluster = Cluster::start(members, "");
+    cluster.leader();
+    as_root(&cluster, &["user", "add", "root"]);
+    as_root(&cluster, &["user", "add", "eve"]);
+    let leader = cluster.leader();
+    as_root(&cluster, &["auth", "enable"]);
+    for id in 0..cluster.client_addresses().len() as u8 {
+        eventually("the member checks its callers", || ask(cluster.http_address(id), "GET /metrics", "", b"").0 == 401);
+    }
+    (cluster, leader)
+}
+
+fn basic(user: &str) -> String {
+    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:marker-{user}")))
+}
+
+fn token(address: SocketAddr, user: &str) -> String {
+    let login = format!(r#"{{"name": "{user}", "password": "marker-{user}"}}"#);
+    let (_, _, reply) = ask(address, "POST /v3/auth/authenticate", "", login.as_bytes());
+    serde_json::from_slice::<serde_json::Value>(&reply).unwrap()["token"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn the_transcript_of_the_page_matches() {
+    let cluster = Cluster::start(3, "");
+    cluster.leader();
+    let (script, expected) = script(&transcript(include_str!("../../../../docs/users.md")));
+    let mut shell = Command::new("sh");
+    clean(&mut shell);
+    let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    shell.env("PATH", path).env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s");
+    let output = shell.args(["-c", &format!("exec 2>&1\n{script}")]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+}
+
+#[test]
+fn a_rust_client_has_the_rights_of_its_user() {
+    let (cluster, _) = protected(3);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
+    let store = |password: &str| {
+        let credentials = Some(Credentials { user: "ada".into(), password: password.into() });
+        let options = ClientOptions { credentials, ..ClientOptions::default() };
+        Store::with_options(cluster.client_addresses(), Duration::from_secs(15), options).unwrap()
+    };
+    let denial = |result: Result<_, StoreError>| match result {
+        Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::Denied(denial)))) => Some(denial),
+        other => other.map(|_| None).unwrap(),
+    };
+    let ada = store("marker-ada");
+    assert_eq!([denial(ada.put("ada/a", "1")), denial(ada.put("b", "1"))], [None, Some(Denial::Forbidden)]);
+    assert_eq!(denial(store("wrong").put("ada/a", "2")), Some(Denial::Credentials));
+    assert!(ada.lock("ada/lock").acquire().is_ok() && ada.lock("lock").acquire().is_err());
+    as_root(&cluster, &["user", "passwd", "ada"]);
+    assert_eq!([denial(ada.put("ada/a", "3")), denial(ada.put("ada/a", "4"))], [Some(Denial::Credentials), None]);
+}
+
+#[test]
+fn built_in_roles_suffice_and_no_file_has_a_secret() {
+    let (mut cluster, leader) = protected(3);
+    let backup = cluster.root.path().join("backup").display().to_string();
+    let secret = token(cluster.etcd_address(leader), "eve")[..32].to_owned();
+    let by_etcd = br#"{"name": "bob", "password": "marker-bob"}"#;
+    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/auth/user/add", &basic("root"), by_etcd).0, 200);
+    for (role, command) in [
+        ("ios:monitor", &["health"][..]),
+        ("ios:backup", &["backup", &backup]),
+        ("ios:operator", &["cluster", "set", "window=9"]),
+    ] {
+        let (code, text) = code_and_text(command_of(&cluster, "bob", command).env("IOS_TIMEOUT", "500ms"));
+        assert!(code != 0 && text.contains("permission denied"), "{command:?}: {text}");
+        as_root(&cluster, &["user", "grant", "bob", role]);
+        eventually(role, || command_of(&cluster, "bob", command).output().unwrap().status.success());
+    }
+    (1..3).for_each(|offset| cluster.kill((leader + offset) % 3));
+    let (_, text) = code_and_text(command_of(&cluster, "root", &["get", "a", "--read", "stale"]).arg("-ojson"));
+    assert!(!text.contains("not done"), "a login needs no quorum: {text}");
+    let mut search = Command::new("grep");
+    search.args(["-r", "-l", "-e", "marker-", "-e", &secret]).arg(cluster.root.path());
+    assert_eq!(code_and_text(&mut search), (1, String::new()));
+    assert!(fs::read(backup).unwrap().windows(9).any(|bytes| bytes == b"$argon2id"));
+}
+
+#[test]
+fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
+    let (mut cluster, leader) = protected(3);
+    let follower = (leader + 1) % 3;
+    let endpoint = cluster.client_address(follower).to_string();
+    let passwd = |cluster: &Cluster| {
+        with_input(&mut cluster.command(&["user", "passwd", "root", "--endpoints", &endpoint]), "new\n").status.code()
+    };
+    assert_eq!(passwd(&cluster), Some(4));
+    cluster.kill(follower);
+    cluster.launch(follower, "", &["--root-on-loopback"]);
+    eventually("the member is back", || cluster.status(follower).is_some_and(|status| status.leader.is_some()));
+    assert_eq!(passwd(&cluster), Some(0));
+    assert_eq!(cluster.ios(&["auth", "status", "--user", "root:new"]), "authentication is on\n");
+}
