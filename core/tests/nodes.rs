@@ -4,3 +4,4 @@ mod callers;
 mod forwarding;
 mod golden;
 mod levels;
+mod users;

@@ -3,7 +3,7 @@
 mod doors;
 
 use crate::fixture::{
-    Cluster, IOS, assert_success, clean, code_and_text, eventually,
+    Cluster, IOS, assert_success, backups, clean, code_and_text, eventually,
     http::ask,
     pages::{script, transcript},
 };
@@ -37,9 +37,9 @@ fn as_root(cluster: &Cluster, arguments: &[&str]) {
     assert_success(&with_input(&mut command_of(cluster, "root", arguments), &password));
 }
 
-/// A cluster with authentication, and its leader. The user `eve` has no role.
+/// A cluster with authentication, and its leader. The user `eve` has no role. Several members have worker threads.
 fn protected(members: u8) -> (Cluster, u8) {
-    let cluster = Cluster::start(members, "");
+    let cluster = Cluster::start(members, if members > 1 { "[node]\nthreads = 2" } else { "" });
     cluster.leader();
     as_root(&cluster, &["user", "add", "root"]);
     as_root(&cluster, &["user", "add", "eve"]);
@@ -135,4 +135,32 @@ fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
     eventually("the member is back", || cluster.status(follower).is_some_and(|status| status.leader.is_some()));
     assert_eq!(passwd(&cluster), Some(0));
     assert_eq!(cluster.ios(&["auth", "status", "--user", "root:new"]), "authentication is on\n");
+}
+
+#[test]
+fn a_restored_cluster_keeps_users_and_no_tokens() {
+    let (cluster, leader) = protected(1);
+    let (backup, token) = (cluster.root.path().join("backup"), token(cluster.etcd_address(leader), "root"));
+    as_root(&cluster, &["backup", backup.to_str().unwrap()]);
+    let mut restored = backups::blank(1);
+    let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0", "--data"]);
+    assert_success(&restore.arg(restored.data(0)).output().unwrap());
+    restored.start_member(0);
+    as_root(&restored, &["put", "k", "1", "--ttl", "100ms"]);
+    let status = |header: &str| ask(restored.http_address(0), "GET /keys/k", header, b"").0;
+    assert_eq!([status(""), status(&format!("token: {token}\r\n")), status(&basic("eve"))], [401, 401, 403]);
+    eventually("the lease expires", || status(&basic("root")) == 404);
+}
+
+#[test]
+fn a_new_disk_joins_as_an_operator() {
+    let (mut cluster, leader) = protected(3);
+    as_root(&cluster, &["user", "add", "ops", "--role", "ios:operator"]);
+    let (lost, endpoint) = ((leader + 1) % 3, cluster.client_address(leader).to_string());
+    cluster.kill(lost);
+    fs::remove_dir_all(cluster.data(lost)).unwrap();
+    std::thread::sleep(Duration::from_millis(500));
+    cluster.launch(lost, "export IOS_USER=ops IOS_PASSWORD=marker-ops", &["--join", &endpoint, "--replace"]);
+    eventually("the new disk votes", || command_of(&cluster, "ops", &["health"]).output().unwrap().status.success());
+    assert_eq!(ask(cluster.http_address(lost), "GET /keys/k", "", b"").0, 401);
 }

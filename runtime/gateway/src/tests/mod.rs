@@ -14,6 +14,7 @@ mod locks;
 mod members;
 mod transactions;
 mod transport;
+mod users;
 mod watches;
 
 use crate::{

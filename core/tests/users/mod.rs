@@ -1,0 +1,134 @@
+//! Rights and the owners of sessions are the same at every member, through crashes, snapshots and forwarding.
+
+use bytes::Bytes;
+use iosdb_core::{
+    Caller, Change, Configuration, ConfigurationDraft, NodeId, NodeStep, Note, Options, Output, Participant,
+    RamCluster, Sequence, SessionId, Span, StepObserver, USERS_LEVEL,
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    rights::Denial,
+    service::Service,
+};
+use iosdb_store::{
+    Operation, Store,
+    auth::{Allow, AuthReply, AuthRequest},
+    encode,
+};
+use rand_chacha::{
+    ChaCha8Rng,
+    rand_core::{RngCore, SeedableRng},
+};
+
+/// Counts the states that members have read from a snapshot: their own, and that of a peer.
+#[derive(Default)]
+struct Snapshots([usize; 2]);
+
+impl StepObserver for Snapshots {
+    fn observe(&mut self, step: &NodeStep<'_>) {
+        for output in step.outputs {
+            self.0[0] += usize::from(matches!(output, Output::Note(Note::Restored { .. })));
+            self.0[1] += usize::from(matches!(output, Output::Note(Note::Installed { .. })));
+        }
+    }
+}
+
+struct World {
+    cluster: RamCluster<Store, Snapshots>,
+    sequence: u64,
+}
+
+const N0: NodeId = NodeId(0);
+
+impl World {
+    /// Three members with authentication, and the users `root` and `ada`. Ada has the empty role `r`.
+    fn new() -> Self {
+        let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), window: 4, ..Default::default() };
+        let options =
+            Options { participant: Participant::Forward, snapshot_interval: 8, length: 32, ..Options::default() };
+        let mut cluster =
+            RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), Snapshots::default());
+        cluster.start_all();
+        assert!(cluster.elect(N0));
+        let change = Box::new(Change { level: USERS_LEVEL, ..cluster.node(N0).unwrap().roster().as_change() });
+        cluster.request(N0, ClientRequest::new(1, Admin::ChangeMembers { change, force: false }));
+        cluster.run_for(Span::secs(2));
+        let mut world = Self { cluster, sequence: 0 };
+        ["root", "ada"].into_iter().for_each(|name| world.manage(N0, AuthRequest::AddUser { name, password: None }));
+        world.manage(N0, AuthRequest::AddRole { name: "r" });
+        world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "r" });
+        world.manage(N0, AuthRequest::GrantRole { user: "root", role: "root" });
+        world.manage(N0, AuthRequest::Enable);
+        world
+    }
+
+    fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Refusal> {
+        let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
+        match self.cluster.request(id, request).expect("the member answers") {
+            ClientResponse::Refused { refusal, .. } => Err(refusal),
+            response => Ok(response),
+        }
+    }
+
+    fn register(&mut self, id: NodeId, user: &str) -> SessionId {
+        let Ok(ClientResponse::Registered { session, .. }) = self.ask(id, user, Body::Register) else { panic!() };
+        session
+    }
+
+    fn write(&mut self, id: NodeId, user: &str, session: SessionId, payload: Bytes) -> Result<ClientResponse, Refusal> {
+        self.sequence += 1;
+        let (sequence, acked) = (Sequence(self.sequence), Sequence(self.sequence - 1));
+        self.ask(id, user, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
+    }
+
+    fn manage(&mut self, id: NodeId, request: AuthRequest<'_>) {
+        let session = self.register(id, "root");
+        let Ok(ClientResponse::Written { payload, .. }) = self.write(id, "root", session, request.to_bytes()) else {
+            panic!()
+        };
+        assert_eq!(AuthReply::from_reply(&payload), Some(Ok(AuthReply::Done)));
+    }
+}
+
+#[test]
+fn every_member_gives_the_verdict_of_the_last_change() {
+    let (mut world, mut random) = (World::new(), ChaCha8Rng::seed_from_u64(1));
+    let (put, get) = (encode(&[Operation::put(b"k", b"")]).unwrap(), encode(&[Operation::get(b"k")]).unwrap());
+    let (session, mut down) = (world.register(N0, "ada"), None);
+    for step in 0..300 {
+        let id = NodeId((random.next_u32() % 3) as u8);
+        if step % 20 == 0 {
+            down.into_iter().for_each(|down| world.cluster.start(down).unwrap());
+            world.cluster.run_for(Span::secs(3));
+            world.cluster.stop(*down.insert(id));
+            world.cluster.run_for(Span::secs(3));
+        }
+        let up: Vec<NodeId> = (0..3).map(NodeId).filter(|id| down != Some(*id)).collect();
+        let allow = [Allow::Read, Allow::Write, Allow::ReadWrite][random.next_u32() as usize % 3];
+        let [admin, user] = [(); 2].map(|()| up[random.next_u32() as usize % 2]);
+        world.manage(admin, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow });
+        let verdict = |is_denied: bool| is_denied.then_some(Refusal::Denied(Denial::Forbidden));
+        let read = world.ask(user, "ada", Body::Read { mode: ReadMode::Leader, payload: get.clone() });
+        assert_eq!(read.err(), verdict(allow == Allow::Write), "step {step}");
+        assert_eq!(world.write(user, "root", session, put.clone()).err(), Some(Refusal::Expired), "step {step}");
+        assert_eq!(world.write(user, "ada", session, put.clone()).err(), verdict(allow == Allow::Read), "step {step}");
+        world.cluster.nodes().for_each(|node| node.service().audit().unwrap());
+    }
+    assert!(world.cluster.observer.0.iter().all(|count| *count > 2), "{:?}", world.cluster.observer.0);
+}
+
+#[test]
+fn the_leader_checks_a_change_that_a_follower_with_old_rights_forwards() {
+    for is_revoked in [false, true] {
+        let (mut world, follower) = (World::new(), NodeId(1));
+        world.manage(N0, AuthRequest::GrantRole { user: "ada", role: "ios:operator" });
+        world.cluster.run_for(Span::secs(1));
+        world.cluster.cuts.insert((N0, follower));
+        if is_revoked {
+            world.manage(N0, AuthRequest::RevokeRole { user: "ada", role: "ios:operator" });
+        }
+        let change = Box::new(world.cluster.node(N0).unwrap().roster().as_change());
+        let epoch = change.epoch;
+        let refusal = world.ask(follower, "ada", Admin::ChangeMembers { change, force: false }).unwrap_err();
+        assert!(matches!(refusal, Refusal::Deposed { .. }), "the follower has forwarded it: {refusal}");
+        assert_eq!(world.cluster.node(N0).unwrap().epoch() == epoch, !is_revoked);
+    }
+}

@@ -1,0 +1,94 @@
+//! What the gateway itself does for users. The fake node checks no rights.
+
+use super::{CONNECTION, World, limits::put};
+use crate::{
+    Gateway, Limits, Retention, error,
+    messages::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
+};
+use iosdb_core::{
+    Caller, Principal, Span, USERS_LEVEL,
+    message::{Body, ReadMode},
+    service::{Access, Service},
+};
+use iosdb_store::{Operation, auth::AuthRequest};
+use sha2::{Digest, Sha256};
+
+/// A world with authentication, in which root has the token `secret`. The client has a certificate for `ada`.
+fn world_with(gateway: Gateway) -> World {
+    let mut world = World { gateway, ..World::new() };
+    world.gateway.connect(CONNECTION);
+    world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user("ada").unwrap());
+    world.store.set_level(USERS_LEVEL);
+    for request in [
+        AuthRequest::AddUser { name: "root", password: Some("hash") },
+        AuthRequest::GrantRole { user: "root", role: "root" },
+        AuthRequest::Enable,
+        AuthRequest::IssueToken { name: "root", version: 1, hash: Sha256::digest("secret").into() },
+    ] {
+        world.execute(Access::Write, &request.to_bytes()).unwrap();
+    }
+    world
+}
+
+fn world() -> World {
+    world_with(Gateway::new("http", Limits::default(), 1))
+}
+
+/// Reads a key with a token. Returns the caller of the read, and how the token was looked up.
+fn read_with(world: &mut World, token: &str) -> (Caller, Option<ReadMode>) {
+    world.requests.clear();
+    let mut call = world.open("/etcdserverpb.KV/Range", &[("token", token)]);
+    call.send(&RangeRequest { key: "k".into(), ..Default::default() });
+    call.close();
+    call.next::<RangeResponse>(world);
+    let lookup = world.requests.iter().find_map(|(_, request)| match &request.body {
+        Body::Read { mode, payload } if matches!(Operation::auth_of(payload), Some(AuthRequest::ShowToken { .. })) => {
+            Some(*mode)
+        }
+        _ => None,
+    });
+    let is_read = |body: &Body| matches!(body, Body::Read { .. });
+    (world.requests.iter().rfind(|(_, request)| is_read(&request.body)).unwrap().1.caller.clone(), lookup)
+}
+
+#[test]
+fn a_member_that_lags_catches_up_with_a_token_and_a_bad_one_hides_the_certificate() {
+    let world = &mut world();
+    let (caller, lookup) = read_with(world, "secret.5");
+    assert_eq!((caller.borrowed().user(), lookup), (Some("root"), Some(ReadMode::Leader)));
+    assert_eq!(read_with(world, "secret.5"), (caller, None));
+    let (caller, lookup) = read_with(world, "other.4");
+    assert_eq!((caller.borrowed().principal(), lookup), (Principal::Rejected, Some(ReadMode::Stale)));
+}
+
+#[test]
+fn a_token_lasts_while_it_is_used() {
+    let world = &mut world();
+    for (pause, user) in [(299, Some("root")); 6].into_iter().chain([(601, None)]) {
+        world.wait(Span::secs(pause));
+        world.execute(Access::Write, &AuthRequest::Status.to_bytes()).unwrap();
+        assert_eq!(read_with(world, "secret.4").0.borrowed().user(), user);
+    }
+}
+
+#[test]
+fn a_password_needs_a_confidential_connection() {
+    let world = &mut world();
+    let login = AuthenticateRequest { name: "root".into(), password: "marker".into() };
+    let refusal = world.call::<()>("/etcdserverpb.Auth/Authenticate", &login).unwrap_err();
+    assert_eq!(refusal.1, error::PASSWORD_IN_PLAIN_TEXT.text);
+    assert!(world.gateway.take_password_job().is_none());
+}
+
+#[test]
+fn the_compactor_may_compact() {
+    let retention = Retention { store_bytes: 10_000, ..Retention::default() };
+    let world = &mut world_with(Gateway::new("http", Limits::default(), 1).with_retention(retention));
+    (0..20).for_each(|_| put(world, "k", 840));
+    world.wait(Span::secs(1));
+    let is_allowed_write = |(_, request): &&(_, iosdb_core::message::ClientRequest)| {
+        let Body::Write { payload, .. } = &request.body else { return false };
+        world.store.authorize(request.caller.borrowed(), iosdb_core::rights::Action::Request(payload)).is_ok()
+    };
+    assert!(world.requests.iter().filter(is_allowed_write).count() > 0 && world.store.oldest().0 > 0);
+}
