@@ -97,6 +97,8 @@ impl Display for Note {
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
+            Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
+            Note::Denied { caller, denial } => write!(f, "Denied {denial:?} {caller}"),
             Note::Admin { caller, request } => write!(f, "Admin {request} by {caller}"),
             Note::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")

@@ -75,6 +75,8 @@ kinds! {
     ReadIndexAnswered "read_index_answered",
     Slow "slow",
     Admin "admin",
+    Audit "audit",
+    Denied "denied",
     LimitReached "limit_reached",
 }
 
@@ -128,6 +130,10 @@ impl NoteLog {
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         if log_if_verbose(note) {
             return;
+        }
+        if let Note::Audit { index, caller, what } = note {
+            // Only a user with the right can cause these, and none may be left out.
+            return tracing::info!(target: "audit", %caller, %what, %index, "changed");
         }
         let link_peer = match note {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
@@ -207,6 +213,7 @@ fn log(note: &Note, is_voter: bool) {
         Note::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
         Note::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
         Note::Admin { caller, request } => tracing::info!(%caller, %request, "administration requested"),
+        Note::Denied { caller, denial } => tracing::warn!(target: "audit", %caller, ?denial, "refused"),
         Note::Whole => tracing::info!("all lost records are repaired"),
         Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
         Note::BatchUnreadable { index } => {

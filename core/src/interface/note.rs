@@ -239,6 +239,10 @@ pub enum Note {
     LimitReached(Limit),
     /// An evicted batch cannot be read from the disk. A snapshot will replace it.
     BatchUnreadable { index: Index },
+    /// A request was executed that belongs in the audit log.
+    Audit { index: Index, caller: Caller, what: Box<str> },
+    /// A request was refused because of its caller.
+    Denied { caller: Caller, denial: crate::rights::Denial },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -40,7 +40,7 @@ impl<S: Service> Node<S> {
         if let Need::Right(right) = body.need()
             && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
         {
-            return deny(out, connection, key, denial);
+            return deny(out, (connection, key), &caller, denial);
         }
         let result = match body {
             Body::Login(_) => Err(Refusal::Invalid("a login must be the first request of its connection".to_string())),
@@ -71,7 +71,7 @@ impl<S: Service> Node<S> {
                 Ok(Some(ClientResponse::Done { tag }))
             }
             // A watch's responses are sent at the end of the loop iteration.
-            Body::Watch { from, credit, payload } => self.check_watch(&caller, &payload).and_then(|()| {
+            Body::Watch { from, credit, payload } => self.check_watch(out, &caller, &payload).and_then(|()| {
                 self.watches
                     .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
                     .map(|()| None)
@@ -122,7 +122,7 @@ impl<S: Service> Node<S> {
         if let Err(denial) = service.identify(caller)
             && self.replica.role() == Role::Leader
         {
-            return Err(Refusal::Denied(denial));
+            return Err(denied(out, &request.caller, denial));
         }
         if let Command::Request { payload, .. } = &request.command {
             match self.machine.check(Access::Write, payload) {
@@ -188,11 +188,14 @@ impl<S: Service> Node<S> {
 
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
-    fn check_watch(&self, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
+    fn check_watch(&self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
         if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
-        self.machine.service().authorize(caller.borrowed(), Action::Watch(watch)).map_err(Refusal::Denied)?;
+        self.machine
+            .service()
+            .authorize(caller.borrowed(), Action::Watch(watch))
+            .map_err(|denial| denied(out, caller, denial))?;
         let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
@@ -248,7 +251,7 @@ impl<S: Service> Node<S> {
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
     fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
         if let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Request(payload)) {
-            deny(out, *connection, RequestKey::Tag(*tag), denial);
+            deny(out, (*connection, RequestKey::Tag(*tag)), caller, denial);
             return 0;
         }
         let mut reply = Vec::new();
@@ -267,8 +270,15 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
-fn deny(out: &mut Vec<Output>, connection: ConnectionId, request: RequestKey, denial: Denial) {
-    let response = ClientResponse::Refused { request, refusal: Refusal::Denied(denial) };
+/// Reports a denial for the audit log, and returns its refusal.
+#[cold]
+fn denied(out: &mut Vec<Output>, caller: &Caller, denial: Denial) -> Refusal {
+    out.push(Output::Note(Note::Denied { caller: caller.clone(), denial }));
+    Refusal::Denied(denial)
+}
+
+fn deny(out: &mut Vec<Output>, (connection, request): (ConnectionId, RequestKey), caller: &Caller, denial: Denial) {
+    let response = ClientResponse::Refused { request, refusal: denied(out, caller, denial) };
     out.push(Output::Reply { connection, response });
 }
 

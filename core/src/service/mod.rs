@@ -236,6 +236,11 @@ count_methods! {
             AuthStatus::default()
         }
 
+        /// The line of the audit log for a write that was executed, if it needs one. It must contain no secret.
+        fn describe(&self, _request: &[u8], _reply: &[u8]) -> Option<String> {
+            None
+        }
+
         /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
         /// overload.
         fn is_urgent(&self, _request: &[u8]) -> bool {

@@ -3,11 +3,12 @@
 use iosdb_core::{Ignored, Note};
 
 macro_rules! names {
-    ($all:ident, $type:ident { $($variant:ident $fields:tt),* }) => {
+    ($all:ident, $type:ident { $($variant:ident $fields:tt),* } $(except { $($other:ident),* })?) => {
         const $all: &[&str] = &[$(stringify!($variant)),*];
         const _: fn(&$type) = |value| match value {
             // Exhaustive, so that a new variant must be added to the list.
             $($type::$variant $fields => {})*
+            $($($type::$other { .. } => {})*)?
         };
     };
 }
@@ -23,6 +24,9 @@ names!(NOTES, Note {
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
     Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..)
+} except {
+    // Scripts have no users. The tests of the program look for these two in the log of a member.
+    Audit, Denied
 });
 
 names!(REASONS, Ignored {

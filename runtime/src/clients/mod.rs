@@ -238,6 +238,9 @@ impl Clients {
             match (self.table.get_mut(id), result) {
                 (Some(Connection { protocol: Protocol::Native(native), caller, .. }), Ok(user)) => {
                     *caller = user.with_program(caller.borrowed().program().unwrap_or_default());
+                    if caller.borrowed().user().is_some() {
+                        tracing::info!(target: "audit", %caller, "logged in");
+                    }
                     native.finish_login(id, inputs);
                 }
                 (_, Ok(_)) => {}

@@ -112,9 +112,17 @@ fn built_in_roles_suffice_and_no_file_has_a_secret() {
         as_root(&cluster, &["user", "grant", "bob", role]);
         eventually(role, || command_of(&cluster, "bob", command).output().unwrap().status.success());
     }
+    assert_eq!(ask(cluster.http_address(leader), "PUT /keys/k", &basic("bob"), b"").0, 403);
     (1..3).for_each(|offset| cluster.kill((leader + offset) % 3));
     let (_, text) = code_and_text(command_of(&cluster, "root", &["get", "a", "--read", "stale"]).arg("-ojson"));
     assert!(!text.contains("not done"), "a login needs no quorum: {text}");
+    let log = cluster.log(leader);
+    for (message, detail) in
+        [("changed", "grant role ios:backup to bob"), ("logged in", "eve@127."), ("refused", "@127.")]
+    {
+        let is_line = |line: &str| [r#""audit""#, message, detail].iter().all(|part| line.contains(part));
+        assert!(log.lines().any(is_line) && !log.contains("argon2"), "{message}: {log}");
+    }
     let mut search = Command::new("grep");
     search.args(["-r", "-l", "-e", "marker-", "-e", &secret]).arg(cluster.root.path());
     assert_eq!(code_and_text(&mut search), (1, String::new()));
@@ -143,8 +151,8 @@ fn a_restored_cluster_keeps_users_and_no_tokens() {
     let (backup, token) = (cluster.root.path().join("backup"), token(cluster.etcd_address(leader), "root"));
     as_root(&cluster, &["backup", backup.to_str().unwrap()]);
     let mut restored = backups::blank(1);
-    let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0", "--data"]);
-    assert_success(&restore.arg(restored.data(0)).output().unwrap());
+    let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0"]);
+    assert_success(&restore.arg("--data").arg(restored.data(0)).output().unwrap());
     restored.start_member(0);
     as_root(&restored, &["put", "k", "1", "--ttl", "100ms"]);
     let status = |header: &str| ask(restored.http_address(0), "GET /keys/k", header, b"").0;

@@ -258,6 +258,8 @@ impl<S: Service> Machine<S> {
             let owner = match self.check_owner(caller, &command) {
                 Ok(owner) => owner,
                 Err(refused) => {
+                    let denial = if let CommandResult::Denied(denial) = refused { denial } else { Denial::Forbidden };
+                    out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial }));
                     answers.push(refused);
                     continue;
                 }
@@ -327,11 +329,15 @@ impl<S: Service> Machine<S> {
                 }
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
+                        out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial }));
                         return CommandResult::Denied(denial);
                     }
                     let at = ApplyContext { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
+                    if let Some(what) = self.service.describe(payload, reply) {
+                        out.push(Output::Note(Note::Audit { index, caller: caller.to_caller(), what: what.into() }));
+                    }
                     let room = self.limits.cached_reply_bytes - cached_bytes;
                     session.insert(sequence, revision, reply, room, |brief| {
                         Output::put_limit(out, Limit::CachedReplyBytes);

@@ -282,6 +282,12 @@ impl Service for Store {
         self.users.status
     }
 
+    /// A cluster that never had a user has no audit log.
+    #[inline]
+    fn describe(&self, request: &[u8], reply: &[u8]) -> Option<alloc::string::String> {
+        if self.users.status.revision > 0 { users::describe(request, reply) } else { None }
+    }
+
     fn revision(&self) -> Revision {
         self.revision
     }

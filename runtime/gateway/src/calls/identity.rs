@@ -142,7 +142,7 @@ impl Call {
         }
         if refuted.is_some() {
             // The name is left out, because people type their passwords there.
-            tracing::warn!(caller = %self.caller, "a login has failed");
+            tracing::warn!(target: "audit", caller = %self.caller, "a login has failed");
         }
         Ok(None)
     }
@@ -160,7 +160,11 @@ impl Call {
         let request =
             AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
         match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
-            AuthReply::Issued(Index(index)) => Ok(format!("{secret}.{index}")),
+            AuthReply::Issued(Index(index)) => {
+                let caller = self.caller_as(Some((&credentials.user, version)));
+                tracing::info!(target: "audit", %caller, "logged in");
+                Ok(format!("{secret}.{index}"))
+            }
             _ => Err(error::UNEXPECTED_REPLY),
         }
     }

@@ -333,6 +333,8 @@ impl EventKind {
             | Note::Shed
             | Note::LimitReached(_)
             | Note::Admin { .. }
+            | Note::Audit { .. }
+            | Note::Denied { .. }
             | Note::Whole => return None,
         })
     }

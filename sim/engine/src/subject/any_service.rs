@@ -131,6 +131,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.auth_status())
         }
 
+        fn describe(&self, request: &[u8], reply: &[u8]) -> Option<String> {
+            delegate!(self, service => service.describe(request, reply))
+        }
+
         fn set_level(&mut self, level: u32) {
             delegate!(self, service => service.set_level(level));
         }

@@ -63,6 +63,8 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::LimitReached(_)
         | Note::BatchUnreadable { .. }
         | Note::Admin { .. }
+        | Note::Audit { .. }
+        | Note::Denied { .. }
         | Note::StateDiffers { .. } => {
             return None;
         }

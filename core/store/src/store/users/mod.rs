@@ -3,12 +3,15 @@
 //! Until the first user or role is added, this state adds nothing to snapshots or to the hash.
 
 mod authorize;
+mod describe;
 mod manage;
 mod roles;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tokens;
+
+pub(super) use describe::describe;
 
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};

@@ -1,0 +1,43 @@
+//! The lines of the audit log. They name users, roles and the keys of permissions, and never a hash or a value.
+
+use crate::{
+    List, Operation, Reply,
+    auth::{AuthReply, AuthRequest},
+};
+use alloc::{format, string::String};
+
+/// Describes a request that has changed users, roles, alarms or the extent of the history.
+pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {
+    let text = match List::new(request).into_iter().next()?? {
+        Operation::Auth(request) => describe_change(request)?,
+        Operation::Compact { revision } => format!("compact to revision {revision}"),
+        Operation::RaiseRevision { revision } => format!("raise the revision to {revision}"),
+        Operation::Alarm { alarm, is_active } => {
+            format!("{} alarm {}", if is_active { "raise" } else { "clear" }, alarm.kind)
+        }
+        _ => return None,
+    };
+    let has_failed =
+        matches!(Reply::decode(reply), Ok(Reply::Refused(_))) || matches!(AuthReply::from_reply(reply), Some(Err(_)));
+    (!has_failed).then_some(text)
+}
+
+fn describe_change(request: AuthRequest<'_>) -> Option<String> {
+    use AuthRequest::*;
+    let keys = |key: &[u8], end: &[u8]| format!("key \"{}\" end \"{}\"", key.escape_ascii(), end.escape_ascii());
+    Some(match request {
+        Enable => "enable authentication".into(),
+        Disable => "disable authentication".into(),
+        AddUser { name, password: _ } => format!("add user {name}"),
+        DeleteUser { name } => format!("delete user {name}"),
+        SetPassword { name, password: _ } => format!("set the password of {name}"),
+        GrantRole { user, role } => format!("grant role {role} to {user}"),
+        RevokeRole { user, role } => format!("revoke role {role} from {user}"),
+        AddRole { name } => format!("add role {name}"),
+        DeleteRole { name } => format!("delete role {name}"),
+        GrantPermission { role, key, end, allow } => format!("grant {allow:?} on {} to {role}", keys(key, end)),
+        RevokePermission { role, key, end } => format!("revoke {} from {role}", keys(key, end)),
+        Status | ShowUser { .. } | Users | ShowRole { .. } | Roles | Check(_) => return None,
+        PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. } => return None,
+    })
+}
