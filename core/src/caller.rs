@@ -11,6 +11,7 @@
 //! The encoding of the anonymous caller is empty. The user is the name in a certificate, or begins with a control
 //! character, which no name has: that byte tells the kind of [`Principal`].
 
+use crate::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::{
     fmt,
@@ -95,7 +96,13 @@ impl Caller {
 
     /// The caller of the requests that a member makes for itself.
     pub fn member() -> Self {
-        Self::ANONYMOUS.with_principal(&[&[MEMBER]])
+        Self::ANONYMOUS.as_member()
+    }
+
+    /// The caller of the requests that a member makes to identify this caller. They count against this address.
+    #[must_use]
+    pub fn as_member(&self) -> Self {
+        self.with_principal(&[&[MEMBER]])
     }
 
     /// This caller, with a certificate for `user`.
@@ -177,6 +184,13 @@ impl<'a> CallerRef<'a> {
             Principal::Certified(name) | Principal::LoggedIn { name, .. } => Some(name),
             Principal::Nobody | Principal::Rejected | Principal::Member => None,
         }
+    }
+
+    /// Whose share the requests of this caller use: that of its user, or else that of its IP address.
+    #[inline]
+    pub fn tenant(self) -> Tenant {
+        let of_address = || self.address().map(|address| Tenant::of_address(address.ip()));
+        self.user().map(Tenant::of_user).or_else(of_address).unwrap_or_default()
     }
 
     /// Whether the request is in a session that belongs to a member, and not to its user.
@@ -320,6 +334,16 @@ mod tests {
         assert_eq!(relayed.borrowed().principal(), Principal::LoggedIn { name: &name, version: 7 });
         assert_eq!(longest.relayed().borrowed().principal(), Principal::Certified(&name));
         assert_eq!(longest.rejected().relayed().borrowed().principal(), Principal::Rejected);
+    }
+
+    #[test]
+    fn a_tenant_is_a_user_or_else_an_ip_address() {
+        let tenant = |caller: Caller| caller.borrowed().tenant();
+        let ada = tenant(at("10.0.0.7:1").with_user("ada").unwrap());
+        assert_eq!(tenant(at("10.0.0.8:2").logged_in("ada", 3).unwrap().relayed()), ada);
+        assert_ne!(tenant(at("10.0.0.7:1").with_user("bob").unwrap()), ada);
+        assert_eq!(tenant(at("10.0.0.7:1").rejected()), tenant(at("10.0.0.7:2").with_program("ios").as_member()));
+        assert_ne!(tenant(at("10.0.0.7:1")), tenant(at("10.0.0.8:1")));
     }
 
     #[test]

@@ -36,6 +36,7 @@ mod batch;
 mod caller;
 pub mod client;
 mod configuration;
+pub mod fair;
 mod histogram;
 mod history;
 mod ids;

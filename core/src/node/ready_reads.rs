@@ -4,9 +4,12 @@
 //! is full gets no more answers until the buffer has drained. A read is evaluated when it is answered. The state may
 //! have changed since the read became ready. The result is still linearizable, because the read was in progress during
 //! those changes.
+//!
+//! [Tenants](crate::fair) take turns, and each read counts with the work of its answer.
 
 use crate::{
     audit::{self, AuditResult},
+    fair::{FairQueue, Shares, Tenant, has_room},
     ids::ConnectionId,
     limits::{Limit, Limits},
     options::Options,
@@ -18,15 +21,13 @@ use bytes::Bytes;
 /// Reads that are ready to be answered.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReadyReads {
-    /// Reads from clients that are not known to be slow, in the order of arrival.
-    queue: VecDeque<Read>,
-    /// Bytes of the reads in `queue`.
-    queued_bytes: usize,
+    /// Reads from clients that are not known to be slow.
+    queue: FairQueue<Read>,
     /// The slow clients, with their deferred reads. A client is slow from the moment its send buffer is full until the
     /// buffer has drained and no deferred read is left.
     slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
-    deferred_bytes: usize,
+    deferred_bytes: Shares,
     /// Clients in `slow` whose send buffer has drained. They are served round-robin.
     drained_clients: VecDeque<ConnectionId>,
 }
@@ -56,19 +57,24 @@ impl ReadyReads {
         if self.slow.contains_key(&read.connection) {
             return self.defer(read, &options.limits);
         }
-        let limit = (self.queued_bytes >= options.limits.ready_read_bytes).then_some(Limit::ReadyReadBytes);
-        if self.queue.len() >= options.reads_max || limit.is_some() {
-            return Err(RefusedRead { read, limit });
+        let tenant = read.tenant();
+        let (own, own_bytes) = self.queue.usage(tenant);
+        let fits = has_room(own_bytes, self.queue.bytes(), options.limits.ready_read_bytes);
+        if !fits || !has_room(own, self.queue.len(), options.reads_max) {
+            return Err(RefusedRead { read, limit: (!fits).then_some(Limit::ReadyReadBytes) });
         }
-        self.queued_bytes += memory_bytes(&read);
-        self.queue.push_back(read);
+        self.queue.push_back(tenant, memory_bytes(&read), read);
         Ok(())
+    }
+
+    /// Counts the work of an answer, in bytes, against its tenant.
+    pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
+        self.queue.charge(tenant, bytes);
     }
 
     /// The next read: `Ok` if it should be answered, `Err` if it should be refused. Slow clients come after all others.
     pub fn next(&mut self, limits: &Limits) -> Option<Result<Read, RefusedRead>> {
         while let Some(read) = self.queue.pop_front() {
-            self.queued_bytes -= memory_bytes(&read);
             if !self.slow.contains_key(&read.connection) {
                 return Some(Ok(read));
             }
@@ -85,7 +91,7 @@ impl ReadyReads {
         let slow = self.slow.get_mut(&connection).expect("a drained client is in `slow`");
         let read = slow.reads.pop_front().expect("a drained client has a waiting read");
         slow.bytes -= memory_bytes(&read);
-        self.deferred_bytes -= memory_bytes(&read);
+        self.deferred_bytes.subtract(read.tenant(), memory_bytes(&read));
         if slow.reads.is_empty() {
             self.slow.remove(&connection);
         } else {
@@ -99,11 +105,11 @@ impl ReadyReads {
         if slow.bytes >= limits.slow_client_bytes {
             return Err(RefusedRead { read, limit: Some(Limit::SlowClientBytes) });
         }
-        if self.deferred_bytes >= limits.ready_read_bytes {
+        if !self.deferred_bytes.has_room(read.tenant(), limits.ready_read_bytes) {
             return Err(RefusedRead { read, limit: Some(Limit::ReadyReadBytes) });
         }
         slow.bytes += memory_bytes(&read);
-        self.deferred_bytes += memory_bytes(&read);
+        self.deferred_bytes.add(read.tenant(), memory_bytes(&read));
         // The payload is copied, because the read may wait for a long time and must not keep the whole receive buffer
         // alive.
         read.payload = Bytes::copy_from_slice(&read.payload);
@@ -132,24 +138,18 @@ impl ReadyReads {
         self.slow
             .values()
             .try_for_each(|slow| audit::compare("bytes of a slow client", slow.bytes, bytes(&slow.reads)))?;
-        audit::compare(
-            "bytes of deferred reads",
-            self.deferred_bytes,
-            self.slow.values().map(|slow| slow.bytes).sum(),
-        )?;
-        audit::compare("bytes of ready reads", self.queued_bytes, bytes(&self.queue))
+        let deferred = self.slow.values().flat_map(|slow| &slow.reads).map(|read| (read.tenant(), memory_bytes(read)));
+        audit::compare("bytes of deferred reads", &self.deferred_bytes, &deferred.collect())?;
+        self.queue.audit(memory_bytes)
     }
 
     /// Drops the read requests of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
-        self.deferred_bytes -= self.slow.remove(&connection).map_or(0, |slow| slow.bytes);
+        for read in self.slow.remove(&connection).into_iter().flat_map(|slow| slow.reads) {
+            self.deferred_bytes.subtract(read.tenant(), memory_bytes(&read));
+        }
         self.drained_clients.retain(|other| *other != connection);
-        let queued_bytes = &mut self.queued_bytes;
-        self.queue.retain(|read| {
-            let stays = read.connection != connection;
-            *queued_bytes -= if stays { 0 } else { memory_bytes(read) };
-            stays
-        });
+        self.queue.retain(|read| read.connection != connection);
     }
 }
 
@@ -197,7 +197,18 @@ mod tests {
         assert_eq!(all(&mut ready), [9, 4, 7, 10]);
         ready.set_flow(slow[1], true);
         assert_eq!(all(&mut ready), [2, 5, 8]);
-        assert_eq!((ready.slow.len(), ready.queued_bytes, ready.deferred_bytes), (0, 0, 0));
+        assert_eq!((ready.slow.len(), ready.queue.bytes(), ready.deferred_bytes.total()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_flood_of_costly_reads_neither_refuses_nor_delays_another_user() {
+        let (mut ready, options) = (ReadyReads::default(), options(100));
+        let of_ada = |tag| Read { caller: crate::Caller::ANONYMOUS.with_user("ada").unwrap(), ..read(2, tag, 10) };
+        while ready.push(read(1, 0, 10), &options).is_ok() {}
+        (1..=3).for_each(|tag| ready.push(of_ada(tag), &options).unwrap());
+        let first = ready.next(&Limits::DEFAULT).unwrap().unwrap();
+        ready.charge(first.tenant(), 1 << 20);
+        assert_eq!(all(&mut ready)[..4], [1, 2, 3, 0]);
     }
 
     #[test]
@@ -213,14 +224,14 @@ mod tests {
         ready.push(read(0, 1, 10), &options(10_000)).unwrap_err();
         let (refused, answered): (Vec<_>, Vec<_>) =
             core::iter::from_fn(|| ready.next(&Limits::DEFAULT)).partition(Result::is_err);
-        assert_eq!((refused.len(), answered.len(), ready.queued_bytes), (504, 0, 0));
+        assert_eq!((refused.len(), answered.len(), ready.queue.bytes()), (504, 0, 0));
         for connection in 2..100 {
             ready.set_flow(ConnectionId(connection), false);
             fill(&mut ready, connection, 1 << 17, 10_000);
         }
         let bytes_max = Limits::DEFAULT.ready_read_bytes;
-        assert!((bytes_max..bytes_max + (1 << 18)).contains(&ready.deferred_bytes));
+        assert!((bytes_max..bytes_max + (1 << 18)).contains(&ready.deferred_bytes.total()));
         (0..100).for_each(|connection| ready.forget(ConnectionId(connection)));
-        assert_eq!((ready.is_empty(), ready.queued_bytes, ready.deferred_bytes), (true, 0, 0));
+        assert_eq!((ready.is_empty(), ready.queue.bytes(), ready.deferred_bytes.total()), (true, 0, 0));
     }
 }

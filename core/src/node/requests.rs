@@ -239,7 +239,11 @@ impl<S: Service> Node<S> {
             bytes += ANSWER_BYTES_MIN;
             match read {
                 // Visiting a key takes at least as long as sending a byte.
-                Ok(read) => bytes += self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload),
+                Ok(read) => {
+                    let work = self.answer_read(out, &read) + self.machine.service().query_cost(&read.payload);
+                    self.ready_reads.charge(read.tenant(), work);
+                    bytes += work;
+                }
                 Err(refused) => refuse(out, &refused),
             }
             if bytes >= self.config.options.limits.answer_bytes_per_step && !self.ready_reads.is_empty() {

@@ -10,6 +10,8 @@
 //!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
 //!   queued urgent bytes; beyond it, its commands are ordinary. A few small commands are treated as urgent too, so
 //!   that a flood of large values does not keep a client from taking a lock.
+//! - *Fair shares.* In both queues [tenants](crate::fair) take turns. So the expected wait of a command depends on the
+//!   queued bytes of its own tenant, and a flood is refused while the commands of others are admitted.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
@@ -23,6 +25,7 @@ use crate::{
     audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
     caller::Caller,
+    fair::{FairQueue, Tenant, has_room},
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     limits::Limit,
@@ -138,7 +141,7 @@ impl Request {
 pub(super) struct Queued {
     pub(super) request: Request,
     arrived: Time,
-    /// The command's queue number, assigned on arrival. Numbers increase from the front of each queue to the back.
+    /// The command's queue number, assigned on arrival. Numbers increase within the commands of a tenant.
     number: u64,
     /// The connection whose quota of urgent bytes this command counts against.
     quota_owner: Option<ConnectionId>,
@@ -218,10 +221,11 @@ impl RequestNumbers {
 /// Commands that have not left this node.
 #[derive(Clone, Debug)]
 pub(super) struct Backlog {
-    urgent: VecDeque<Queued>,
-    ordinary: VecDeque<Queued>,
-    /// Bytes of the commands in both queues.
-    bytes: usize,
+    urgent: FairQueue<Queued>,
+    ordinary: FairQueue<Queued>,
+    /// The arrival times of the oldest urgent and the oldest ordinary command. A search would visit every tenant.
+    urgent_since: Option<Time>,
+    ordinary_since: Option<Time>,
     /// The queue number of the command that was admitted last.
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
@@ -246,9 +250,10 @@ impl Backlog {
     pub(super) fn new(options: &Options) -> Self {
         let target = Span(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
         Self {
-            urgent: VecDeque::new(),
-            ordinary: VecDeque::new(),
-            bytes: 0,
+            urgent: FairQueue::default(),
+            ordinary: FairQueue::default(),
+            urgent_since: None,
+            ordinary_since: None,
             last_number: 0,
             writes: RequestNumbers::default(),
             session_requests: BTreeSet::new(),
@@ -266,7 +271,7 @@ impl Backlog {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.urgent.bytes() + self.ordinary.bytes()
     }
 
     pub(super) fn window(&self) -> &SendWindow {
@@ -276,13 +281,13 @@ impl Backlog {
     /// The arrival time of the oldest command.
     #[inline]
     pub(super) fn since(&self) -> Option<Time> {
-        Time::earlier(self.urgent.front().map(|it| it.arrived), self.ordinary.front().map(|it| it.arrived))
+        Time::earlier(self.urgent_since, self.ordinary_since)
     }
 
     /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
     #[inline]
     pub(super) fn is_congested(&self, now: Time) -> bool {
-        self.ordinary.front().is_some_and(|first| now.since(first.arrived) > self.window.target())
+        self.ordinary_since.is_some_and(|since| now.since(since) > self.window.target())
     }
 
     // ---- Arrival.
@@ -302,10 +307,8 @@ impl Backlog {
     /// attempt, or `None` if that attempt is no longer queued.
     pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
-        let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
-            let position = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
-            queue.get_mut(position)
-        })?;
+        let queues = [&mut self.urgent, &mut self.ordinary];
+        let queued = queues.into_iter().find_map(|queue| queue.find_mut(&number, |queued| queued.number))?;
         queued.request.deadline = request.deadline;
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
     }
@@ -314,16 +317,17 @@ impl Backlog {
     /// against [`Options::queue_max`].
     #[inline]
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
-        let (size, connection) = (request.size(), request.waiter.connection());
+        let (size, connection, tenant) =
+            (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
         request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
             && connection
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
                 .is_none_or(|used| !turn.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
-        if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, &request) {
+        if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, tenant, &request) {
             if self.is_congested(turn.now) {
                 self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
             }
-            turn.at_limit(Limit::QueueBytes, self.bytes >= options.limits.queue_bytes);
+            turn.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
             return shed(turn, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
@@ -334,7 +338,6 @@ impl Backlog {
             *payload = Bytes::copy_from_slice(payload);
         }
         self.last_number += 1;
-        self.bytes += size;
         if let Some(write) = request.waiter.write() {
             self.writes.insert(write, self.last_number);
         } else if let Waiter::Client { connection, request, .. } = request.waiter {
@@ -344,8 +347,12 @@ impl Backlog {
         if let Some(connection) = quota_owner {
             *self.urgent_bytes_by_connection.entry(connection).or_default() += size;
         }
-        let queue = if request.is_urgent { &mut self.urgent } else { &mut self.ordinary };
-        queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
+        let (queue, since) = match request.is_urgent {
+            true => (&mut self.urgent, &mut self.urgent_since),
+            false => (&mut self.ordinary, &mut self.ordinary_since),
+        };
+        since.get_or_insert(turn.now);
+        queue.push_back(tenant, size, Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
     }
 
     /// Whether a command of `size` bytes may bypass the ordinary queue, as if it were urgent. The command must be so
@@ -354,7 +361,7 @@ impl Backlog {
     fn may_bypass(&self, now: Time, size: usize) -> bool {
         self.is_congested(now)
             && size < LARGE_PAYLOAD_BYTES
-            && size * BYPASS_RATIO * self.len() <= self.bytes
+            && size * BYPASS_RATIO * self.len() <= self.bytes()
             && self.urgent.len() < BYPASS_MAX
     }
 
@@ -365,24 +372,41 @@ impl Backlog {
         now: Time,
         options: &Options,
         other_commands: usize,
+        tenant: Tenant,
         request: &Request,
     ) -> Option<Span> {
-        let bytes_max = options.limits.queue_bytes;
-        // Urgent and ordinary commands are counted separately, so that neither kind can crowd out the other.
-        let is_full = match request.is_urgent {
-            true => self.urgent.len() >= options.queue_max || self.bytes >= bytes_max + bytes_max / 16,
-            false => self.ordinary.len() + other_commands >= options.queue_max || self.bytes >= bytes_max,
-        };
+        let is_full = !self.has_room(options, other_commands, tenant, request.is_urgent);
         let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
         if request.is_urgent || !is_overloaded {
             return is_full.then_some(Span::ZERO);
         }
         let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
-        // Without a measured rate, the oldest command's wait so far is the best estimate of the delay.
-        let waited = now.since(self.ordinary[0].arrived);
-        let ahead = self.window.time_for((self.bytes + request.size()) as u64);
+        // Without a measured rate, the wait so far of the tenant's oldest command is the best estimate of the delay.
+        let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
+        let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_through(tenant, request.size());
+        let ahead = self.window.time_for(bytes_ahead as u64);
         let delay = ahead.filter(|_| waited <= longest.times(2)).unwrap_or(waited);
         (is_full || delay > bound).then(|| Span(delay.0 / 2).min(options.election_timeout))
+    }
+
+    /// Urgent and ordinary commands are counted separately, so that neither kind can crowd out the other.
+    #[inline]
+    fn has_room(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
+        let (queue_max, bytes_max) = (options.queue_max, options.limits.queue_bytes);
+        if self.len() + other_commands < queue_max && self.bytes() < bytes_max {
+            return true;
+        }
+        let (own_urgent, own_urgent_bytes) = self.urgent.usage(tenant);
+        if is_urgent {
+            return has_room(own_urgent, self.urgent.len(), queue_max)
+                && (self.bytes() < bytes_max
+                    || has_room(own_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
+        }
+        let (own, own_bytes) = self.ordinary.usage(tenant);
+        // The tenants of the other commands are unknown. They count against a tenant that has the queue to itself.
+        let own = own + if own == self.ordinary.len() { other_commands } else { 0 };
+        has_room(own, self.ordinary.len() + other_commands, queue_max)
+            && has_room(own_bytes + own_urgent_bytes, self.bytes(), bytes_max)
     }
 
     // ---- Departure.
@@ -416,7 +440,7 @@ impl Backlog {
     pub(super) fn fills_a_batch(&self, options: &Options) -> bool {
         let origin = |queued: Option<&Queued>| queued.map(|queued| origin_of(options, queued.request.waiter));
         self.len() >= options.max_batch
-            || self.len() > 1 && self.bytes > self.batch_bytes(options)
+            || self.len() > 1 && self.bytes() > self.batch_bytes(options)
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
     }
 
@@ -439,6 +463,7 @@ impl Backlog {
             take(queued);
         }
         if self.urgent_bytes_in_flight > before {
+            self.urgent_since = oldest_arrival(&self.urgent);
             self.urgent_sends.push_back((number, self.urgent_bytes_in_flight - before));
         }
     }
@@ -460,14 +485,14 @@ impl Backlog {
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         loop {
             self.expire_front(turn);
-            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
+            let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
             bytes += queued.request.size();
             take(queued);
         }
-        self.bytes -= bytes;
         if bytes > 0 {
+            self.ordinary_since = oldest_arrival(&self.ordinary);
             self.window.send(turn.now, number, bytes as u64);
         }
         bytes as u64
@@ -513,10 +538,13 @@ impl Backlog {
     /// Refuses the expired commands at the front of the ordinary queue.
     #[inline]
     pub(super) fn expire_front(&mut self, turn: &mut Turn) {
+        let before = self.ordinary.len();
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
-            self.release(&queued);
             self.finish(&queued.request.waiter);
             shed(turn, queued.request.waiter, self.window.target());
+        }
+        if self.ordinary.len() < before {
+            self.ordinary_since = oldest_arrival(&self.ordinary);
         }
     }
 
@@ -537,7 +565,7 @@ impl Backlog {
     }
 
     fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(Waiter)) {
-        if !self.urgent.iter().chain(&self.ordinary).any(&should_remove) {
+        if !self.urgent.iter().chain(self.ordinary.iter()).any(&should_remove) {
             return;
         }
         let mut queues = [core::mem::take(&mut self.urgent), core::mem::take(&mut self.ordinary)];
@@ -551,12 +579,13 @@ impl Backlog {
                 !should_remove(queued)
             });
         }
+        [self.urgent_since, self.ordinary_since] = queues.each_ref().map(oldest_arrival);
         [self.urgent, self.ordinary] = queues;
     }
 
     /// The connections of the queued commands.
     pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
-        self.urgent.iter().chain(&self.ordinary).filter_map(|queued| queued.request.waiter.connection())
+        self.urgent.iter().chain(self.ordinary.iter()).filter_map(|queued| queued.request.waiter.connection())
     }
 
     /// The lowest send number under which commands are in flight.
@@ -567,8 +596,11 @@ impl Backlog {
     /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
     /// have left the queue and are not finished.
     pub(super) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
-        let queued = || self.urgent.iter().chain(&self.ordinary);
-        audit::compare("queued bytes", self.bytes(), queued().map(|queued| queued.request.size()).sum())?;
+        let queued = || self.urgent.iter().chain(self.ordinary.iter());
+        for (queue, since) in [(&self.urgent, self.urgent_since), (&self.ordinary, self.ordinary_since)] {
+            queue.audit(|queued| queued.request.size())?;
+            audit::compare("arrival of the oldest command", since, oldest_arrival(queue))?;
+        }
         let mut quotas = BTreeMap::new();
         for (owner, size) in queued().filter_map(|queued| Some((queued.quota_owner?, queued.request.size()))) {
             *quotas.entry(owner).or_default() += size;
@@ -591,9 +623,8 @@ impl Backlog {
         self.window.audit()
     }
 
-    /// Updates the byte counts for a command that has left its queue.
+    /// Updates the quota of urgent bytes for a command that has left its queue.
     fn release(&mut self, Queued { request, quota_owner, .. }: &Queued) {
-        self.bytes -= request.size();
         if let Some(connection) = *quota_owner
             && let Some(used) = self.urgent_bytes_by_connection.get_mut(&connection)
         {
@@ -603,6 +634,10 @@ impl Backlog {
             }
         }
     }
+}
+
+fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
+    queue.fronts().map(|first| first.arrived).min()
 }
 
 /// Refuses a command because this node is overloaded.

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     caller::Caller,
+    fair::Tenant,
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output, StepDown},
     limits::Limit,
@@ -54,6 +55,12 @@ pub struct Read {
     pub payload: Bytes,
     /// When it arrived.
     pub at: Time,
+}
+
+impl Read {
+    pub fn tenant(&self) -> Tenant {
+        self.caller.borrowed().tenant()
+    }
 }
 
 /// Reads in progress at the leader.

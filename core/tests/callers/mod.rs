@@ -85,7 +85,8 @@ fn every_member_applies_a_write_with_its_caller() {
     cluster.finish_turn(FOLLOWER);
     cluster.run_for(Span::secs(1));
     cluster.request(FOLLOWER, write((1, &guest()))).unwrap();
-    let expected = callers.map(|caller| caller.to_string());
+    // The writes of one user leave the queue together.
+    let expected = [0, 1, 4, 2, 3].map(|index| callers[index].to_string());
     for when in ["first", "replayed from the journal"] {
         cluster.run_for(Span::secs(3));
         (0..3).for_each(|id| assert_eq!(cluster.node(NodeId(id)).unwrap().service().0, expected, "{when}"));

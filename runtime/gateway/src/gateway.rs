@@ -430,7 +430,7 @@ impl Gateway {
         client: (Caller, bool),
         identify: impl AsyncFnOnce(&Call) -> Result<Caller, error::Error> + 'static,
     ) {
-        if self.calls.len() >= self.limits.calls_max {
+        if !self.calls.has_room(&client.0) {
             return self.identified(waiting, Err(error::TOO_MANY_REQUESTS));
         }
         let serve = async |call: Call| identify(&call).await.map(|caller| call.report_caller(caller));
@@ -660,7 +660,7 @@ impl Gateway {
         let started = self.call_counts.start(path);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.reached_limits.record("calls_max", self.calls.len() >= self.limits.calls_max) {
+        } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller)) {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)

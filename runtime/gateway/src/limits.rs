@@ -7,7 +7,8 @@ use crate::{
 use iosdb_core::Span;
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
 
-/// Limits for all clients together, and for each of their streams.
+/// Limits for all clients together, and for each of their streams. Calls and sessions have a
+/// [reserve](iosdb_core::fair::has_room) beyond their limit, for tenants that hold few.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.

@@ -39,6 +39,7 @@ use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Span, Time,
+    fair::FairQueue,
     message::{ClientResponse, Refusals},
     wire::Encoder,
 };
@@ -93,7 +94,7 @@ pub(crate) struct Clients {
     /// Connections to read from, in this order. Some may be closed already.
     readable: VecDeque<ConnectionId>,
     /// Like `readable`, for the connections whose TLS handshake waits for its turn.
-    handshakes: VecDeque<ConnectionId>,
+    handshakes: FairQueue<ConnectionId>,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
     io_batch: IoBatch,
@@ -122,7 +123,7 @@ impl Clients {
             root_on_loopback: false,
             is_open: false,
             readable: VecDeque::new(),
-            handshakes: VecDeque::new(),
+            handshakes: FairQueue::default(),
             unsent: Vec::new(),
             io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),

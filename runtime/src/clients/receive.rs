@@ -5,6 +5,7 @@ use super::{
     connection::{Accepted, Connection, Protocol},
     mark_readable, mark_unsent,
     native::Admission,
+    table::tenant_of,
 };
 use crate::source::Source;
 use iosdb_core::{Caller, ConnectionId, Input, Time};
@@ -21,6 +22,8 @@ const DEADLINES_PER_TURN: usize = 64;
 /// Maximum number of steps of TLS handshakes in one loop iteration. Each makes or verifies a signature. After a restart
 /// all clients connect at once, and without a limit the member would miss heartbeats.
 const HANDSHAKES_PER_TURN: usize = 4;
+/// The weight of a step of a handshake in its fair queue. Addresses take turns after each step.
+const HANDSHAKE_COST_BYTES: usize = 4 << 10;
 
 impl Clients {
     /// Accepts connections, handles timeouts, and reads. Native requests are appended to `inputs`; HTTP and gRPC
@@ -62,10 +65,10 @@ impl Clients {
 
     /// Starts to serve a connection.
     pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
-        let Accepted { mut pipe, address, scope } = accepted;
-        if let Some((id, why)) = self.table.make_room(now, scope, &self.gateway) {
+        if let Some((id, why)) = self.table.make_room(now, &accepted, &self.gateway) {
             self.close(now, id, why, inputs);
         }
+        let Accepted { mut pipe, address, scope } = accepted;
         let id = self.table.next_id();
         if let Err(error) = pipe.register(poll, Source::Client(id).token()) {
             if let Some(suppressed) = self.error_log.record(now) {
@@ -89,8 +92,8 @@ impl Clients {
                 .receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.batch_read_socket()));
             for index in 0..batch_size {
                 let id = self.readable.pop_front().expect("only the end of the queue is removed");
-                if self.table.get(id).is_some_and(|connection| connection.pipe.is_handshaking()) {
-                    self.handshakes.push_back(id);
+                if let Some(connection) = self.table.get(id).filter(|connection| connection.pipe.is_handshaking()) {
+                    self.handshakes.push_back(tenant_of(connection.address), HANDSHAKE_COST_BYTES, id);
                     continue;
                 }
                 let is_budget_spent = budget == 0;

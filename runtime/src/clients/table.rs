@@ -2,9 +2,10 @@
 //! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one, but never one that speaks the
-//! native protocol. If none can be replaced, the new connection is *surplus*, and is closed soon. Until then it may ask
-//! for status, health and metrics; its other requests are refused as overloaded. So probes and operators are answered
-//! under any load.
+//! native protocol. Failing that, it replaces one of the IP address with the most connections, if that has more than
+//! twice as many as its own address. If none can be replaced, the new connection is *surplus*, and is closed soon.
+//! Until then it may ask for status, health and metrics; its other requests are refused as overloaded. So probes and
+//! operators are answered under any load.
 //!
 //! The `metrics` address ([`Scope::Monitoring`]) gets only a small share of the limit, because untrusted hosts might
 //! reach that address. Connections beyond the share are surplus. Connections to this address are also the first to be
@@ -20,12 +21,13 @@
 //! HTTP/2 streams. It is closed if it has none, or if they hold less than half of its memory.
 
 use super::{
-    connection::{Connection, Protocol},
+    connection::{Accepted, Connection, Protocol},
     deadlines::Deadlines,
 };
 use crate::metrics::Counter;
 use iosdb_core::{
     ConnectionId, Span, Time,
+    fair::{Shares, Tenant},
     message::{Refusals, Utilization},
 };
 use iosdb_gateway::{Gateway, Limits, Scope};
@@ -34,6 +36,7 @@ use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
     io,
+    net::SocketAddr,
     time::Duration,
 };
 
@@ -137,6 +140,11 @@ impl ClientLimits {
     }
 }
 
+/// The user of a new connection is not known yet, so its IP address stands for it.
+pub(super) fn tenant_of(address: SocketAddr) -> Tenant {
+    Tenant::of_address(address.ip())
+}
+
 /// Why a connection has to be closed, for the log.
 pub(super) type Reason = &'static str;
 
@@ -145,6 +153,8 @@ pub(super) struct Table {
     connections: Slab<Connection>,
     /// The surplus connections, oldest first.
     surplus: VecDeque<ConnectionId>,
+    /// The number of connections of each IP address.
+    by_address: Shares,
     /// Number of connections at the `metrics` address that are not surplus.
     monitoring_count: usize,
     /// The idle connections found by the last search. The one that has been silent longest comes last.
@@ -169,6 +179,7 @@ impl Table {
             limits,
             connections: Slab::default(),
             surplus: VecDeque::new(),
+            by_address: Shares::default(),
             monitoring_count: 0,
             eviction_candidates: Vec::new(),
             next_search: Time::ZERO,
@@ -214,11 +225,12 @@ impl Table {
     // ---- The number of connections.
 
     /// Returns the connection, if any, that must be closed before a new one is inserted.
-    pub(super) fn make_room(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+    pub(super) fn make_room(&mut self, now: Time, new: &Accepted, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+        let scope = new.scope;
         if self.has_room() && self.is_below_share(scope) {
             return None;
         }
-        self.pick_to_evict(now, scope, gateway).or_else(|| {
+        self.pick_to_evict(now, scope, gateway).or_else(|| self.pick_from_flood(new)).or_else(|| {
             let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
             Some((*oldest, "it is the oldest connection above the limit"))
         })
@@ -236,6 +248,17 @@ impl Table {
             tracing::warn!(limit, suppressed, "too many client connections; closed the one that was idle for longest");
         }
         Some((id, "it was idle longest when the connection limit was reached"))
+    }
+
+    /// Picks the least active connection of the address with the most, so that one host cannot lock out all others.
+    fn pick_from_flood(&self, new: &Accepted) -> Option<(ConnectionId, Reason)> {
+        let own = self.by_address.of(tenant_of(new.address));
+        let (flood, _) =
+            self.by_address.largest().filter(|(_, most)| new.scope == Scope::Full && *most > 2 * (own + 1))?;
+        let of_flood = self.iter().filter(|(_, it)| !it.is_surplus && tenant_of(it.address) == flood);
+        let (id, _) = of_flood.min_by_key(|(_, connection)| connection.active_at)?;
+        self.evictions.inc();
+        Some((id, "its address had the most connections when the connection limit was reached"))
     }
 
     fn has_room(&self) -> bool {
@@ -292,6 +315,7 @@ impl Table {
             }
         }
         self.deadlines.set(id, Some(connection.identify_deadline));
+        self.by_address.add(tenant_of(connection.address), 1);
         self.connections.insert(connection);
     }
 
@@ -324,6 +348,7 @@ impl Table {
 
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         let connection = self.connections.remove(id.0)?;
+        self.by_address.subtract(tenant_of(connection.address), 1);
         self.memory -= connection.charged_bytes.0;
         self.unidentified_memory -= connection.charged_bytes.1;
         self.deadlines.set(id, None);

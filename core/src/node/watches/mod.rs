@@ -6,7 +6,7 @@
 //!   keys. An affected watch becomes *behind*, starting at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
 //!   among the watches, while the client has credit left and its send buffer is not full. Watches that
-//!   were synced go before those that are *catching up*.
+//!   were synced go before those that are *catching up*. Within both groups, [tenants](crate::fair) take turns.
 //!
 //! When many watches are far behind, they are *parked* in a [shared scan](scan) until it finds a change for them.
 //!
@@ -27,6 +27,7 @@ mod scan;
 use crate::{
     audit::{self, AuditResult},
     caller::Caller,
+    fair::{FairQueue, Shares, Tenant, has_room},
     ids::{ConnectionId, Index, Revision},
     interface::Output,
     limits::{Limit, Limits},
@@ -36,11 +37,7 @@ use crate::{
     time::{Span, Time},
     wire::Framed,
 };
-use alloc::{
-    collections::{BTreeMap, VecDeque},
-    string::ToString,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
 use bytes::Bytes;
 use index::KeyIndex;
 use scan::SharedScan;
@@ -62,21 +59,22 @@ type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
 /// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and `scan` those with `is_parked`.
-/// - `bytes` is the sum of the watches' memory use.
+/// - `bytes` has the watches' memory use, and `counts` their number.
 /// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
     index: KeyIndex<WatchId>,
     /// The watches that wait to be served, except for those in `backlog` and `slow`.
-    queue: VecDeque<WatchId>,
+    queue: FairQueue<WatchId>,
     /// The queued watches that are catching up.
-    backlog: VecDeque<WatchId>,
+    backlog: FairQueue<WatchId>,
     /// Connections whose send buffer is full, each with the tags of its queued watches in their order.
     slow: BTreeMap<ConnectionId, Vec<u64>>,
     scan: SharedScan,
     seen: Revision,
-    bytes: usize,
+    bytes: Shares,
+    counts: Shares,
     bytes_max: usize,
     /// When the node stopped following the log.
     not_following_since: Option<Time>,
@@ -95,6 +93,7 @@ pub(super) struct Watches {
 #[derive(Clone, Debug)]
 struct Watch {
     caller: Caller,
+    tenant: Tenant,
     request: Bytes,
     keys: KeyRange,
     /// Every event before this revision has been sent. In a synced watch, this field may lag behind the current
@@ -160,7 +159,7 @@ impl Watch {
 }
 
 impl Watches {
-    /// Watches beyond `bytes_max` bytes of memory are refused.
+    /// Watches beyond `bytes_max` bytes of memory are refused, except those that fit into [its reserve](crate::fair).
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }
@@ -188,9 +187,11 @@ impl Watches {
     }
 
     pub fn audit(&self) -> AuditResult {
-        audit::compare("bytes of watches", self.bytes, self.watches.values().map(Watch::memory_bytes).sum())?;
+        let shares = |amount: fn(&Watch) -> usize| self.watches.values().map(|it| (it.tenant, amount(it))).collect();
+        audit::compare("bytes of watches", &self.bytes, &shares(Watch::memory_bytes))?;
+        audit::compare("numbers of watches", &self.counts, &shares(|_| 1))?;
         let slow = self.slow.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
-        let mut queue: Vec<_> = self.queue.iter().chain(&self.backlog).copied().chain(slow).collect();
+        let mut queue: Vec<_> = self.queue.iter().chain(self.backlog.iter()).copied().chain(slow).collect();
         let mut indexed: Vec<_> = self.index.entries().collect();
         indexed.sort_unstable();
         queue.sort_unstable();
@@ -223,8 +224,10 @@ impl Watches {
         // The request is copied, because a watch may last for a long time and must not keep the whole receive buffer
         // alive.
         let request = Bytes::copy_from_slice(request);
+        let tenant = caller.borrowed().tenant();
         let watch = Watch {
             caller,
+            tenant,
             request,
             keys,
             next: from,
@@ -239,13 +242,15 @@ impl Watches {
             credit: credit.into(),
             reported: from,
         };
-        if self.bytes + watch.memory_bytes() > self.bytes_max {
+        let last_byte = watch.memory_bytes() - 1;
+        if !has_room(self.bytes.of(tenant) + last_byte, self.bytes.total() + last_byte, self.bytes_max) {
             return Err(Refusal::OVERLOADED);
         }
         if self.watches.is_empty() {
             self.seen = service.revision();
         }
-        self.bytes += watch.memory_bytes();
+        self.bytes.add(tenant, watch.memory_bytes());
+        self.counts.add(tenant, 1);
         self.index.insert(watch.keys.clone(), id);
         self.watches.insert(id, watch);
         self.enqueue(id);
@@ -263,7 +268,8 @@ impl Watches {
 
     pub fn remove(&mut self, id: WatchId) {
         if let Some(watch) = self.watches.remove(&id) {
-            self.bytes -= watch.memory_bytes();
+            self.bytes.subtract(watch.tenant, watch.memory_bytes());
+            self.counts.subtract(watch.tenant, 1);
             self.index.remove(&watch.keys, id);
             self.scan.remove(watch.next, id);
             if watch.is_queued {
@@ -305,10 +311,10 @@ impl Watches {
         if !watch.is_queued && watch.wants_turn() {
             watch.is_queued = true;
             match watch.offset {
-                0 if watch.is_catching_up => self.backlog.push_back(id),
-                0 => self.queue.push_back(id),
+                0 if watch.is_catching_up => self.backlog.push_back(watch.tenant, SERVE_COST_BYTES, id),
+                0 => self.queue.push_back(watch.tenant, SERVE_COST_BYTES, id),
                 // A client buffers the fragments of a revision, so a watch finishes its revision before others begin.
-                _ => self.queue.push_front(id),
+                _ => self.queue.push_front(watch.tenant, SERVE_COST_BYTES, id),
             }
         }
     }
@@ -424,16 +430,20 @@ impl Watches {
             watch.is_parked = true;
             self.scan.insert(watch.next, id);
         }
-        let reads = watch.can_read();
-        match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
-            Ok(sent_bytes) => step.bytes += SERVE_COST_BYTES + sent_bytes,
+        let (reads, tenant) = (watch.can_read(), watch.tenant);
+        let mut work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out)
+        {
+            Ok(sent_bytes) => sent_bytes,
             Err(refusal) => return self.refuse(id, refusal, out),
-        }
+        };
         if reads && watch.is_behind {
-            step.bytes += LONG_SCAN_COST_BYTES;
+            work += LONG_SCAN_COST_BYTES;
             step.has_scanned_in_vain |= watch.may_scan_in_vain;
         }
+        step.bytes += SERVE_COST_BYTES + work;
         self.enqueue(id);
+        self.queue.charge(tenant, work);
+        self.backlog.charge(tenant, work);
     }
 
     fn refuse(&mut self, id: WatchId, refusal: Refusal, out: &mut Vec<Output>) {

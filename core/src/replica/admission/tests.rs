@@ -138,7 +138,7 @@ fn small_payload_is_copied_only_if_it_has_to_wait() {
     for (millis, size, is_copied) in [(126, 4 * KIB - 1, true), (126, 4 * KIB, false), (125, KIB, false)] {
         let (mut test, request) = (Fixture::new([write(1, KIB)]), write(2, size));
         test.admit(millis, request.clone());
-        assert_eq!(address(&test.backlog.ordinary[1].request) != address(&request), is_copied, "{size}");
+        assert_eq!(address(&test.backlog.ordinary.back().unwrap().request) != address(&request), is_copied, "{size}");
     }
 }
 
@@ -175,10 +175,11 @@ fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
     let refusals = [1, 2, 3].map(|sequence| test.admit(0, write(sequence, 50)));
     assert_eq!(refusals, [None, None, Some(Span::ZERO)]);
     assert_eq!([4, 5, 6].map(|sequence| test.admit(0, urgent(write(sequence, 50)))), refusals);
-    for (mebibytes, is_urgent, is_refused) in
-        [(63, false, false), (64, false, true), (67, true, false), (68, true, true)]
+    for (mebibytes, is_queued_urgent, is_urgent, is_refused) in
+        [(63, false, false, false), (64, false, false, true), (72, false, true, false), (64, true, true, true)]
     {
-        let mut test = Fixture::new([write(1, mebibytes << 20)]);
+        let queued = Request { is_urgent: is_queued_urgent, ..write(1, mebibytes << 20) };
+        let mut test = Fixture::new([of_other_connection(queued)]);
         assert_eq!(test.admit(0, Request { is_urgent, ..write(2, 50) }).is_some(), is_refused, "{mebibytes} MiB");
     }
 }
@@ -220,4 +221,19 @@ fn four_batches_fill_the_send_window() {
     let mut test = Fixture::new([write(1, 64 * KIB)]);
     assert!(!test.backlog.fills_a_batch(&test.options));
     assert_eq!(test.send(0, 1), 1, "an empty send window accepts any size");
+}
+
+#[test]
+fn a_flood_neither_refuses_nor_delays_another_user() {
+    let of_ada = |request| Request { caller: Caller::ANONYMOUS.with_user("ada").unwrap(), ..request };
+    let mut test = Fixture::new((1..=1000).map(|sequence| write(sequence, KIB)));
+    test.options.queue_max = 1000;
+    assert!(test.admit(5000, write(1001, KIB)).is_some());
+    assert_eq!(test.admit(5000, of_ada(write(2000, KIB))), None);
+    let mut taken = Vec::new();
+    test.run(5000, |backlog, turn, options| {
+        let take = |queued: Queued| taken.extend(queued.request.waiter.write());
+        backlog.take_ordinary(turn, options, 1, &mut BatchCapacity::new(5, usize::MAX), take);
+    });
+    assert_eq!(taken, [1, 2, 3, 4, 2000].map(key));
 }

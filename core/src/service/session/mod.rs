@@ -29,7 +29,8 @@
 //!
 //! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who has
 //! registered it, or who first uses an older one. For everybody else it does not exist. The sessions of a gateway carry
-//! the requests of many users, and belong to the members.
+//! the requests of many users, and belong to the members. A user gets a further session only while he has fewer
+//! than are free, so he cannot take them all.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
@@ -303,7 +304,8 @@ impl<S: Service> Machine<S> {
     }
 
     fn register(&mut self, session: SessionId, owner: Option<NonZeroU64>, out: &mut Vec<Output>) -> CommandResult {
-        if self.sessions.len() >= self.limits.sessions {
+        let own = owner.filter(|owner| *owner != NonZeroU64::MAX).map_or(0, |user| self.sessions.count_of(user));
+        if own + self.sessions.len() >= self.limits.sessions {
             Output::put_limit(out, Limit::Sessions);
             return CommandResult::Overloaded;
         }

@@ -3,6 +3,7 @@
 use super::replies::{Payload, Replies};
 use crate::{
     audit::{self, AuditResult},
+    fair::{Shares, Tenant},
     ids::{Revision, Sequence, SessionId},
     service::{
         capture::{Capture, Captured},
@@ -23,6 +24,8 @@ pub(super) struct Sessions {
     ttl: Span,
     by_id: BTreeMap<SessionId, Session>,
     expiry_queue: BTreeSet<(Time, SessionId)>,
+    /// The number of sessions of each owner.
+    owned: Shares,
     hash_sum: u64,
     cached_bytes: usize,
     /// The snapshot in progress.
@@ -75,7 +78,15 @@ impl CapturedSession {
 
 impl Sessions {
     pub fn new(ttl: Span) -> Self {
-        Self { ttl, by_id: BTreeMap::new(), expiry_queue: BTreeSet::new(), hash_sum: 0, cached_bytes: 0, capture: None }
+        Self {
+            ttl,
+            by_id: BTreeMap::new(),
+            expiry_queue: BTreeSet::new(),
+            owned: Shares::default(),
+            hash_sum: 0,
+            cached_bytes: 0,
+            capture: None,
+        }
     }
 
     /// Sets the session lifetime. The times in `expiry_queue` are lower bounds, so they stay valid as long as the
@@ -91,6 +102,10 @@ impl Sessions {
 
     pub fn len(&self) -> usize {
         self.by_id.len()
+    }
+
+    pub fn count_of(&self, owner: NonZeroU64) -> usize {
+        self.owned.of(Tenant(owner.get()))
     }
 
     /// Closes every session whose lifetime is over at log time `now`.
@@ -127,6 +142,7 @@ impl Sessions {
         if let Some(session) = self.by_id.remove(&id) {
             self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
             self.cached_bytes -= session.replies.shared_bytes();
+            session.owner.into_iter().for_each(|owner| self.owned.subtract(Tenant(owner.get()), 1));
             self.expiry_queue.remove(&(session.check_at, id));
         }
     }
@@ -140,6 +156,7 @@ impl Sessions {
         if let Some(session) = self.by_id.get_mut(&id) {
             self.hash_sum = self.hash_sum.wrapping_sub(session.hash);
             session.owner = Some(owner);
+            self.owned.add(Tenant(owner.get()), 1);
             session.rehash(id);
             self.hash_sum = self.hash_sum.wrapping_add(session.hash);
         }
@@ -253,6 +270,8 @@ impl Sessions {
         audit::require(has_snapshot || self.capture.is_none(), "sessions are saved for a snapshot that has ended")?;
         let expiry_queue = self.by_id.iter().map(|(id, session)| (session.check_at, *id)).collect();
         audit::compare("expiry queue of sessions", &self.expiry_queue, &expiry_queue)?;
+        let owners = self.by_id.values().filter_map(|session| Some((Tenant(session.owner?.get()), 1)));
+        audit::compare("sessions of each owner", &self.owned, &owners.collect())?;
         audit::compare("bytes of cached replies", self.cached_bytes, cached_bytes)?;
         audit::compare("hash of sessions", self.hash_sum, hash_sum)
     }

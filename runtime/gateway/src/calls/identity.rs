@@ -8,6 +8,7 @@ use super::{Call, inbox::Completion};
 use crate::{
     error::{self, Error},
     passwords::{PASSWORD_BYTES_MAX, PasswordJob},
+    refusals::Limit,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -70,6 +71,7 @@ impl Call {
     pub async fn admit(&mut self, credentials: Option<HeaderValue>, need: Need) -> Result<(), Error> {
         if let Some(header) = credentials {
             self.caller = self.identify(&header).await?;
+            self.move_to_share_of_caller()?;
         }
         match need {
             _ if !self.auth_status().is_enabled => Ok(()),
@@ -78,6 +80,15 @@ impl Call {
             Need::Store => self.authorize(AuthRequest::Check(Right::User).to_bytes()).await,
             Need::Right(right) => self.authorize(AuthRequest::Check(right).to_bytes()).await,
         }
+    }
+
+    /// A call starts in the share of its connection, because its token is not verified yet.
+    fn move_to_share_of_caller(&self) -> Result<(), Error> {
+        let (shared, tenant) = (&mut *self.shared.borrow_mut(), self.caller.borrowed().tenant());
+        shared.calls.subtract(std::mem::replace(&mut self.inbox.borrow_mut().tenant, tenant), 1);
+        let has_room = shared.calls.has_room(tenant, shared.limits.calls_max);
+        shared.calls.add(tenant, 1);
+        if has_room { Ok(()) } else { Err(error::TOO_MANY_REQUESTS.at(Limit::CallsMax)) }
     }
 
     /// Checks that the caller may make this read. This member may not know of a new right yet, so a denial counts only
@@ -226,7 +237,7 @@ impl Call {
 
     /// This call, for requests that the member makes itself.
     fn as_member(&self) -> Call {
-        Call { caller: Caller::member(), inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
+        Call { caller: self.caller.as_member(), inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
     }
 }
 

@@ -89,6 +89,8 @@ impl Drop for Memory {
 
 #[derive(Default)]
 pub(super) struct Inbox {
+    /// Whose share of all calls this one uses.
+    pub tenant: iosdb_core::fair::Tenant,
     events: VecDeque<CallEvent>,
     pub completions: Vec<(RequestId, Completion)>,
     pub memory: Memory,

@@ -92,8 +92,10 @@ impl Calls {
         self.shared.borrow_mut().version = version;
     }
 
-    pub fn len(&self) -> usize {
-        self.tasks.len()
+    /// Whether a further call of this caller may start.
+    pub fn has_room(&self, caller: &Caller) -> bool {
+        let shared = self.shared.borrow();
+        shared.calls.has_room(caller.borrowed().tenant(), shared.limits.calls_max)
     }
 
     /// Number of open watches.
@@ -229,7 +231,9 @@ impl Calls {
         serve: impl FnOnce(Call) -> CallFuture,
     ) -> CallId {
         self.last_call.0 += 1;
-        let inbox = Inbox::new(self.memory.clone(), self.shared.borrow().limits.unread_bytes_max);
+        let mut inbox = Inbox::new(self.memory.clone(), self.shared.borrow().limits.unread_bytes_max);
+        inbox.tenant = caller.borrowed().tenant();
+        self.shared.borrow_mut().calls.add(inbox.tenant, 1);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
         let future = serve(Call { id, caller, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader });
@@ -265,6 +269,7 @@ impl Calls {
         self.leader_required_count -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         let has_watch_connection = task.inbox.borrow().has_watch_connection;
+        self.shared.borrow_mut().calls.subtract(task.inbox.borrow().tenant, 1);
         // Dropping the future may submit requests, so `self.shared` must not be borrowed here.
         drop(task);
         let shared = &mut *self.shared.borrow_mut();

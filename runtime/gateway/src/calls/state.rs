@@ -12,7 +12,7 @@ use crate::{
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{Caller, Span, Time, client::Outcome};
+use iosdb_core::{Caller, Span, Time, client::Outcome, fair::Shares};
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +47,8 @@ pub(super) struct Shared {
     pub member: Option<MemberStatus>,
     pub limits: Limits,
     pub reached_limits: ReachedLimits,
+    /// The number of calls of each tenant.
+    pub calls: Shares,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -68,6 +70,7 @@ impl Shared {
             limits,
             sessions: Sessions::new(limits, reached_limits.clone(), seed),
             reached_limits,
+            calls: Shares::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),

@@ -1,8 +1,10 @@
 //! The gateway's only path to the cluster: local connections to the node of its member.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
-//! so the pool grows with the load. When the pool is exhausted, requests are refused. Urgent requests have a session of
-//! their own, so that leases are kept alive and health checks answered under any load.
+//! so the pool grows with the load. When the pool is exhausted, requests are refused. A request may wait for earlier
+//! ones of its session, so a busy session serves only one [tenant](iosdb_core::fair), and either urgent requests or
+//! ordinary ones. The first session is kept for urgent requests, so that leases are kept alive and health checks
+//! answered under any load.
 //!
 //! Requests about the member itself need no session. They use the [`DIRECT_CONNECTION`]. Neither do watches: each call
 //! has a [connection](watch_connection) for its watches, so that the node can pause all of them together.
@@ -17,6 +19,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
+    fair::{Tenant, has_room},
     message::{ClientRequest, ClientResponse},
 };
 use session::{Outbox, Session};
@@ -52,6 +55,8 @@ pub(crate) struct StoreRequest {
 #[derive(Debug)]
 pub(crate) struct Sessions {
     pool: Vec<Session>,
+    /// For each session: the tenant of its last request, and whether that was urgent.
+    uses: Vec<(Tenant, bool)>,
     limits: Limits,
     reached_limits: ReachedLimits,
     seed: u64,
@@ -60,7 +65,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(limits: Limits, reached_limits: ReachedLimits, seed: u64) -> Self {
-        Self { pool: Vec::new(), limits, reached_limits, seed, outbox: Outbox::default() }
+        Self { pool: Vec::new(), uses: Vec::new(), limits, reached_limits, seed, outbox: Outbox::default() }
     }
 
     /// When [`Sessions::wake`] is due.
@@ -89,10 +94,8 @@ impl Sessions {
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         let Limits { session_requests_max, sessions_max, .. } = self.limits;
-        let is_full = |session: &Session| session.outstanding() >= session_requests_max;
-        // Use the first session with room, so that a low load needs few sessions.
-        let has_room = |index: &usize| !self.pool.get(*index).is_some_and(is_full);
-        let Some(index) = (if is_urgent { Some(URGENT_SESSION) } else { (1..=sessions_max).find(has_room) }) else {
+        let tenant = caller.borrowed().tenant();
+        let Some(index) = self.choose(tenant, is_urgent) else {
             self.reached_limits.record("session_requests_max", true);
             self.reached_limits.record("sessions_max", true);
             let why = WhyNotDone::QueueFull { limit: session_requests_max * sessions_max };
@@ -103,11 +106,29 @@ impl Sessions {
             let connection = ConnectionId(DIRECT_CONNECTION.0 + (new_index + 1) * CONNECTION_IDS_PER_SESSION);
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
+        self.uses.resize(self.pool.len(), Default::default());
+        self.uses[index] = (tenant, is_urgent);
         // From here on, "urgent" means priority within the session, which only refreshes of leases get.
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
             ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
         self.pool[index].step(now, input, &mut self.outbox);
+    }
+
+    /// The index of the session for a request, which may be beyond the pool. Low indexes come first, so that a low load
+    /// needs few sessions.
+    fn choose(&self, tenant: Tenant, is_urgent: bool) -> Option<usize> {
+        let outstanding = |index: usize| self.pool.get(index).map_or(0, Session::outstanding);
+        let is_own = |index: &usize| self.uses[*index] == (tenant, is_urgent);
+        let takes_more = |index: &usize| is_urgent || outstanding(*index) < self.limits.session_requests_max;
+        let first = if is_urgent { URGENT_SESSION } else { URGENT_SESSION + 1 };
+        let open = first..self.pool.len().max(first);
+        let found = open.clone().filter(is_own).find(takes_more);
+        found.or_else(|| open.clone().find(|index| outstanding(*index) == 0)).or_else(|| {
+            let (own, total) = (open.clone().filter(is_own).count(), open.end.saturating_sub(1));
+            // With more tenants than sessions, some have to share one.
+            has_room(own, total, self.limits.sessions_max).then_some(open.end).or_else(|| open.clone().find(takes_more))
+        })
     }
 
     /// Handles a response from the node on the connection of a session.
@@ -191,6 +212,23 @@ mod tests {
         assert!((0..limit).all(|id| !is_refused(id, false)));
         assert!(is_refused(limit, false) && !is_refused(limit + 1, true));
         assert_eq!(sessions.pool.len(), 1 + sessions_max);
+    }
+
+    #[test]
+    fn a_user_who_exhausts_the_pool_leaves_sessions_to_the_others() {
+        let limits = Limits { sessions_max: 64, ..Limits::default() };
+        let mut sessions = Sessions::new(limits, ReachedLimits::default(), 1);
+        let mut connection_of = |id, user, is_urgent| {
+            let caller = Caller::ANONYMOUS.with_user(user).unwrap();
+            sessions.submit(Time(1), RequestId(id), StoreRequest { caller, ..read(is_urgent) });
+            sessions.next_outcome().is_none().then(|| sent_read(&mut sessions).0)
+        };
+        let mut used: Vec<_> = (0..).map_while(|id| connection_of(id, "flood", id == 0)).collect();
+        for (id, user, is_urgent) in [(1 << 20, "ada", false), (1 << 21, "ada", true), (1 << 22, "bob", false)] {
+            let connection = connection_of(id, user, is_urgent).unwrap();
+            assert!(!used.contains(&connection));
+            used.push(connection);
+        }
     }
 
     #[test]

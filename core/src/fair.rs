@@ -1,0 +1,303 @@
+//! Fair shares of queues and limits, so that a flood from one [`Tenant`] delays that tenant and not the others.
+
+use crate::audit::{self, AuditResult};
+use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
+use core::net::IpAddr;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The bytes that a tenant may take from a [`FairQueue`] in one turn. The last item may exceed them.
+const QUANTUM_BYTES: isize = 4 << 10;
+/// The reserve of a limit is this fraction of it.
+const RESERVE_DIVISOR: usize = 8;
+
+/// The unit of fairness: a user, or the IP address of a caller without one. See [`crate::CallerRef::tenant`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Tenant(pub u64);
+
+impl Tenant {
+    pub fn of_user(name: &str) -> Self {
+        Self(xxh3_64(name.as_bytes()))
+    }
+
+    #[inline]
+    pub fn of_address(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => xxh3_64(&address.octets()),
+        })
+    }
+}
+
+/// Whether a tenant that holds `own` of a `total` may take more. Below `limit`, every tenant may. Above it lies a
+/// reserve of an eighth, and a tenant must hold less than what is free of that. So one tenant alone gets `limit`, the
+/// next half of the reserve, and room is left for one that holds little.
+#[inline]
+pub fn has_room(own: usize, total: usize, limit: usize) -> bool {
+    total < limit || own + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
+}
+
+/// How much of something each tenant holds.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Shares {
+    /// Has no zeros.
+    by_tenant: BTreeMap<Tenant, usize>,
+    total: usize,
+}
+
+impl Shares {
+    pub fn total(&self) -> usize {
+        self.total
+    }
+
+    pub fn of(&self, tenant: Tenant) -> usize {
+        self.by_tenant.get(&tenant).copied().unwrap_or(0)
+    }
+
+    /// The tenant that holds the most, with its amount.
+    pub fn largest(&self) -> Option<(Tenant, usize)> {
+        self.by_tenant.iter().map(|(tenant, amount)| (*tenant, *amount)).max_by_key(|(_, amount)| *amount)
+    }
+
+    /// See [`has_room`].
+    pub fn has_room(&self, tenant: Tenant, limit: usize) -> bool {
+        self.total < limit || has_room(self.of(tenant), self.total, limit)
+    }
+
+    /// `amount` must not be zero.
+    pub fn add(&mut self, tenant: Tenant, amount: usize) {
+        *self.by_tenant.entry(tenant).or_default() += amount;
+        self.total += amount;
+    }
+
+    pub fn subtract(&mut self, tenant: Tenant, amount: usize) {
+        let Entry::Occupied(mut own) = self.by_tenant.entry(tenant) else { unreachable!("the amount was added") };
+        *own.get_mut() -= amount;
+        self.total -= amount;
+        if *own.get() == 0 {
+            own.remove();
+        }
+    }
+}
+
+impl FromIterator<(Tenant, usize)> for Shares {
+    fn from_iter<I: IntoIterator<Item = (Tenant, usize)>>(amounts: I) -> Self {
+        let mut shares = Self::default();
+        amounts.into_iter().for_each(|(tenant, amount)| shares.add(tenant, amount));
+        shares
+    }
+}
+
+/// A queue in which tenants take turns, and get equal numbers of bytes (deficit round robin). The items of one tenant
+/// keep their order.
+///
+/// `turns` has the tenant of each lane once, and the first of them has credit. No lane is empty.
+#[derive(Clone, Debug)]
+pub struct FairQueue<T> {
+    lanes: BTreeMap<Tenant, Lane<T>>,
+    turns: VecDeque<Tenant>,
+    len: usize,
+    bytes: usize,
+    /// Empty. It is kept to reuse its memory for the next lane.
+    spare: VecDeque<(usize, T)>,
+}
+
+/// The items of one tenant, each with its bytes.
+#[derive(Clone, Debug)]
+struct Lane<T> {
+    items: VecDeque<(usize, T)>,
+    bytes: usize,
+    credit: isize,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { lanes: BTreeMap::new(), turns: VecDeque::new(), len: 0, bytes: 0, spare: VecDeque::new() }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The number of a tenant's items, and their bytes.
+    pub fn usage(&self, tenant: Tenant) -> (usize, usize) {
+        self.lanes.get(&tenant).map_or((0, 0), |lane| (lane.items.len(), lane.bytes))
+    }
+
+    /// An upper estimate of the bytes that leave until a further item of `tenant` has left, if no others arrive.
+    pub fn bytes_through(&self, tenant: Tenant, item_bytes: usize) -> usize {
+        let tenants = self.lanes.len() + usize::from(!self.lanes.contains_key(&tenant));
+        (self.usage(tenant).1 + item_bytes).saturating_mul(tenants).min(self.bytes + item_bytes)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.lanes.values().flat_map(|lane| lane.items.iter().map(|(_, item)| item))
+    }
+
+    /// The item that leaves next.
+    #[inline]
+    pub fn front(&self) -> Option<&T> {
+        self.front_of(*self.turns.front()?)
+    }
+
+    #[inline]
+    pub fn front_of(&self, tenant: Tenant) -> Option<&T> {
+        self.lanes.get(&tenant)?.items.front().map(|(_, item)| item)
+    }
+
+    /// The first item of each tenant.
+    pub fn fronts(&self) -> impl Iterator<Item = &T> {
+        self.lanes.values().map(|lane| &lane.items[0].1)
+    }
+
+    /// The last item of the tenant whose turn comes last.
+    pub fn back(&self) -> Option<&T> {
+        self.lanes[self.turns.back()?].items.back().map(|(_, item)| item)
+    }
+
+    /// Finds an item by a key that ascends within each tenant's items.
+    pub fn find_mut<K: Ord>(&mut self, key: &K, key_of: impl Fn(&T) -> K) -> Option<&mut T> {
+        self.lanes.values_mut().find_map(|lane| {
+            let position = lane.items.binary_search_by_key(key, |(_, item)| key_of(item)).ok()?;
+            Some(&mut lane.items[position].1)
+        })
+    }
+
+    #[inline]
+    pub fn push_back(&mut self, tenant: Tenant, bytes: usize, item: T) {
+        self.grow(tenant, bytes).push_back((bytes, item));
+    }
+
+    /// Adds an item before the other items of its tenant.
+    pub fn push_front(&mut self, tenant: Tenant, bytes: usize, item: T) {
+        self.grow(tenant, bytes).push_front((bytes, item));
+    }
+
+    #[inline]
+    fn grow(&mut self, tenant: Tenant, bytes: usize) -> &mut VecDeque<(usize, T)> {
+        let lane = self.lanes.entry(tenant).or_insert_with(|| {
+            self.turns.push_back(tenant);
+            Lane { items: core::mem::take(&mut self.spare), bytes: 0, credit: QUANTUM_BYTES }
+        });
+        (self.len, self.bytes, lane.bytes) = (self.len + 1, self.bytes + bytes, lane.bytes + bytes);
+        &mut lane.items
+    }
+
+    pub fn pop_front(&mut self) -> Option<T> {
+        self.pop_front_if(|_| true)
+    }
+
+    #[inline]
+    pub fn pop_front_if(&mut self, predicate: impl FnOnce(&T) -> bool) -> Option<T> {
+        let tenant = *self.turns.front()?;
+        let lane = self.lanes.get_mut(&tenant)?;
+        let (bytes, item) = lane.items.pop_front_if(|(_, item)| predicate(item))?;
+        (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
+        lane.credit -= bytes.cast_signed();
+        if lane.items.is_empty() {
+            self.spare = core::mem::take(&mut lane.items);
+            self.lanes.remove(&tenant);
+            self.turns.pop_front();
+        } else if lane.credit > 0 {
+            return Some(item);
+        }
+        self.find_next_turn();
+        Some(item)
+    }
+
+    /// Counts the work for an item that has left against the next turns of its tenant.
+    pub fn charge(&mut self, tenant: Tenant, bytes: usize) {
+        if let Some(lane) = self.lanes.get_mut(&tenant) {
+            lane.credit -= bytes.cast_signed();
+            self.find_next_turn();
+        }
+    }
+
+    fn find_next_turn(&mut self) {
+        let is_alone = self.turns.len() == 1;
+        while let Some(lane) = self.turns.front().and_then(|first| self.lanes.get_mut(first))
+            && lane.credit <= 0
+        {
+            lane.credit = QUANTUM_BYTES + if is_alone { 0 } else { lane.credit };
+            self.turns.rotate_left(1);
+        }
+    }
+
+    pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
+        self.lanes.retain(|_, lane| {
+            lane.items.retain(|(bytes, item)| {
+                let stays = keep(item);
+                if !stays {
+                    (self.len, self.bytes, lane.bytes) = (self.len - 1, self.bytes - bytes, lane.bytes - bytes);
+                }
+                stays
+            });
+            !lane.items.is_empty()
+        });
+        self.turns.retain(|tenant| self.lanes.contains_key(tenant));
+        self.find_next_turn();
+    }
+
+    /// Checks the sums, and that each item is queued with `bytes_of` it.
+    pub fn audit(&self, bytes_of: impl Fn(&T) -> usize) -> AuditResult {
+        for lane in self.lanes.values() {
+            let bytes = lane.items.iter().map(|(_, item)| bytes_of(item)).sum();
+            audit::compare("queued bytes of a tenant", lane.bytes, bytes)?;
+        }
+        let bytes = self.lanes.values().map(|lane| lane.bytes).sum();
+        audit::compare("sums of a fair queue", (self.len, self.bytes), (self.iter().count(), bytes))?;
+        audit::compare("turns of a fair queue", self.turns.len(), self.lanes.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    const FLOOD: Tenant = Tenant(1);
+    const OTHER: Tenant = Tenant(2);
+
+    #[test]
+    fn tenants_get_equal_bytes_whatever_the_size_of_their_items() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|number| queue.push_back(FLOOD, 1 << 16, (FLOOD, number)));
+        (0..1000).for_each(|number| queue.push_back(OTHER, 1 << 10, (OTHER, number)));
+        assert_eq!(queue.bytes_through(Tenant(3), 10), 30);
+        let left: Vec<_> = (0..650).filter_map(|_| queue.pop_front()).collect();
+        let numbers = |tenant| left.iter().filter(move |it| it.0 == tenant).map(|it| it.1);
+        assert!(numbers(FLOOD).eq(0..10) && numbers(OTHER).eq(0..640));
+        queue.retain(|(tenant, _)| *tenant == FLOOD);
+        queue.audit(|_| 1 << 16).unwrap();
+        assert_eq!((queue.len(), queue.pop_front()), (90, Some((FLOOD, 10))));
+    }
+
+    #[test]
+    fn a_charge_delays_only_its_tenant() {
+        let mut queue = FairQueue::default();
+        [FLOOD, OTHER].into_iter().for_each(|tenant| (0..100).for_each(|_| queue.push_back(tenant, 100, tenant)));
+        queue.charge(FLOOD, 1 << 20);
+        assert!(core::iter::from_fn(|| queue.pop_front()).eq([[OTHER; 100], [FLOOD; 100]].concat()));
+    }
+
+    #[test]
+    fn each_flood_leaves_room_and_the_total_is_bounded() {
+        let mut shares = Shares::default();
+        let mut fill = |tenant| {
+            while shares.has_room(Tenant(tenant), 1024) {
+                shares.add(Tenant(tenant), 1);
+            }
+            shares.of(Tenant(tenant))
+        };
+        assert_eq!([1, 2, 3, 4, 5, 6, 7, 8, 9, 10].map(&mut fill), [1024, 64, 32, 16, 8, 4, 2, 1, 1, 0]);
+    }
+}
