@@ -1,4 +1,4 @@
-//! `ios user`, `ios role` and `ios auth`. A new password is hashed here, so it never leaves this process.
+//! `ios user`, `ios role`, `ios auth` and `ios quota`. A new password is hashed here, so it never leaves this process.
 
 use crate::{
     cluster,
@@ -9,12 +9,13 @@ use crate::{
     output::{line, notice},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{Edit, USERS_LEVEL, service::Access};
+use iosdb_core::{Edit, USERS_LEVEL, rights::UserLimits, service::Access, units};
 use iosdb_store::{
     Keys,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, ROOT},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, Quota, ROOT, Subject},
 };
 use serde_json::{Value, json};
+use std::num::NonZeroU32;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum UsersCommand {
@@ -27,6 +28,9 @@ pub enum UsersCommand {
     /// Turn authentication on or off
     #[command(subcommand)]
     Auth(AuthCommand),
+    /// Limit the bytes below a prefix
+    #[command(subcommand)]
+    Quota(QuotaCommand),
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -58,7 +62,10 @@ pub enum UserCommand {
     /// Take a role from a user
     #[command(alias = "revoke-role", before_help = "Example:\n  ios user revoke ada ios:operator")]
     Revoke(UserAndRole),
-    /// Show the roles of a user, with their rights
+    /// Set the limits of a user. For one that is left out, the highest among the user's roles counts
+    #[command(before_help = "Example:\n  ios user limit billing --requests 1000 --watches 100")]
+    Limit(LimitArguments),
+    /// Show the roles of a user with their rights, and the limits in force
     #[command(alias = "get", before_help = "Example:\n  ios user show billing")]
     Show(Name),
     /// List the names of all users
@@ -93,7 +100,10 @@ pub enum RoleCommand {
         #[command(flatten)]
         keys: KeysArguments,
     },
-    /// Show the rights of a role
+    /// Set the limits for each user of a role, and lift those that are left out
+    #[command(before_help = "Example:\n  ios role limit readers --requests 1000")]
+    Limit(LimitArguments),
+    /// Show the rights and limits of a role
     #[command(alias = "get", before_help = "Example:\n  ios role show readers")]
     Show(Name),
     /// List the names of all roles, with the built-in ones
@@ -112,6 +122,43 @@ pub enum AuthCommand {
     /// Show whether authentication is on
     #[command(before_help = "Example:\n  ios auth status")]
     Status,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum QuotaCommand {
+    /// Refuse writes that would make the keys with a prefix larger than a size
+    #[command(before_help = "Example:\n  ios quota set billing/ 100MiB")]
+    Set {
+        /// It must neither begin with another prefix that has a quota, nor be the beginning of one
+        prefix: String,
+        /// For keys and values, and 200 bytes of overhead for each key
+        #[arg(value_parser = units::size)]
+        size: u64,
+    },
+    /// Remove the quota of a prefix
+    #[command(before_help = "Example:\n  ios quota delete billing/")]
+    Delete {
+        /// As in `ios quota list`
+        prefix: String,
+    },
+    /// List the quotas, with the bytes in use
+    #[command(before_help = "Example:\n  ios quota list")]
+    List,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct LimitArguments {
+    /// The name of the user or role
+    name: String,
+    /// Reads, writes and new watches a second, at each member
+    #[arg(long, value_name = "N")]
+    requests: Option<NonZeroU32>,
+    /// Open watches at each member
+    #[arg(long, value_name = "N")]
+    watches: Option<NonZeroU32>,
+    /// Leases in the cluster
+    #[arg(long, value_name = "N")]
+    leases: Option<NonZeroU32>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -175,6 +222,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
         UsersCommand::User(command) => session.user(command),
         UsersCommand::Role(command) => session.role(command),
         UsersCommand::Auth(command) => session.auth(command),
+        UsersCommand::Quota(command) => session.quota(command),
     }?;
     session.connection.close();
     if global.output == Some(Format::Json) {
@@ -212,8 +260,10 @@ impl Session<'_> {
                     lines.extend(rights.iter().map(|right| format!("  {right}")));
                     roles.insert(role, value);
                 }
-                Ok((lines, json!({ "roles": roles })))
+                let (limit_lines, limits) = self.limits(Subject::User, name)?;
+                Ok(([lines, limit_lines].concat(), json!({ "roles": roles, "limits": limits })))
             }
+            UserCommand::Limit(arguments) => self.set_limits(Subject::User, arguments),
             UserCommand::List => self.names(AuthRequest::Users).map(|names| (names.clone(), json!(names))),
         }
     }
@@ -240,7 +290,11 @@ impl Session<'_> {
                 let (key, end) = &keys.bounds();
                 self.change(AuthRequest::RevokePermission { role: &role.name, key, end })
             }
-            RoleCommand::Show(Name { name }) => self.rights(name),
+            RoleCommand::Show(Name { name }) => {
+                let ((lines, rights), (limit_lines, limits)) = (self.rights(name)?, self.limits(Subject::Role, name)?);
+                Ok(([lines, limit_lines].concat(), json!({ "rights": rights, "limits": limits })))
+            }
+            RoleCommand::Limit(arguments) => self.set_limits(Subject::Role, arguments),
             RoleCommand::List => {
                 let mut names = self.names(AuthRequest::Roles)?;
                 names.extend(BUILT_IN_ROLES.map(|(name, _)| name.to_owned()));
@@ -261,6 +315,43 @@ impl Session<'_> {
             vec![format!("authentication is {}", if is_enabled { "on" } else { "off" })],
             json!({ "enabled": is_enabled }),
         ))
+    }
+
+    fn quota(&mut self, command: &QuotaCommand) -> Result<Printed, CommandError> {
+        let (prefix, limit) = match command {
+            QuotaCommand::Set { prefix, size } => (prefix, Some(*size)),
+            QuotaCommand::Delete { prefix } => (prefix, None),
+            QuotaCommand::List => {
+                let AuthReply::Quotas(quotas) = self.ask(AuthRequest::Quotas)? else { return Err(unexpected()) };
+                let print = |Quota { prefix, limit, used }: &Quota| {
+                    let prefix = prefix.escape_ascii().to_string();
+                    (
+                        format!("{prefix}  {used} of {limit} bytes"),
+                        json!({ "prefix": prefix, "limit": limit, "used": used }),
+                    )
+                };
+                let (lines, values): (Vec<_>, Vec<_>) = quotas.iter().map(print).unzip();
+                return Ok((lines, values.into()));
+            }
+        };
+        self.change(AuthRequest::SetQuota { prefix: prefix.as_bytes(), limit })
+    }
+
+    fn set_limits(&mut self, subject: Subject, arguments: &LimitArguments) -> Result<Printed, CommandError> {
+        let LimitArguments { ref name, requests, watches, leases } = *arguments;
+        let limits = UserLimits { requests_per_second: requests, watches, leases };
+        self.change(AuthRequest::SetLimits { subject, name, limits })
+    }
+
+    /// One line in the words of `ios user limit`, or none if there is no limit.
+    fn limits(&mut self, subject: Subject, name: &str) -> Result<Printed, CommandError> {
+        let AuthReply::Limits(limits) = self.ask(AuthRequest::ShowLimits { subject, name })? else {
+            return Err(unexpected());
+        };
+        let all = [("requests", limits.requests_per_second), ("watches", limits.watches), ("leases", limits.leases)];
+        let options: String = all.iter().filter_map(|(name, limit)| Some(format!(" --{name} {}", (*limit)?))).collect();
+        let line = (!options.is_empty()).then(|| format!("limit{options}"));
+        Ok((line.into_iter().collect(), all.into_iter().map(|(name, limit)| (name, json!(limit))).collect()))
     }
 
     fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {

@@ -1,6 +1,6 @@
 //! What a request needs, and why a caller is refused. The [service](crate::service::Service::authorize) decides.
 
-use core::fmt;
+use core::{fmt, num::NonZeroU32};
 use serde::{Deserialize, Serialize};
 
 /// A right that does not depend on keys.
@@ -54,6 +54,17 @@ pub struct AuthStatus {
     pub is_enabled: bool,
     /// The number of changes of users, roles and `is_enabled` so far.
     pub revision: u64,
+}
+
+/// The limits that an administrator has set for a user. `None` means no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct UserLimits {
+    /// Reads, writes and new watches at each member. Refreshes of leases do not count.
+    pub requests_per_second: Option<NonZeroU32>,
+    /// Open watches at each member.
+    pub watches: Option<NonZeroU32>,
+    /// Leases in the cluster. The service enforces this limit, and the node the others.
+    pub leases: Option<NonZeroU32>,
 }
 
 /// When a native request is checked, and for what.

@@ -378,7 +378,7 @@ impl Client {
             }
             _ => (operation.failed_attempts(), None),
         };
-        let retry_after = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
+        let retry_after = refusal.retry_after();
         // A nonzero `retry_after` comes from measuring the node's queue, so the node is making progress. The client
         // stays with that node, because any other node would only redirect the client back to it.
         let is_measured = retry_after.is_some_and(|retry_after| retry_after > Span::ZERO);

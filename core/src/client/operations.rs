@@ -134,7 +134,7 @@ impl Operation {
 
     /// Whether the last refusal was for overload.
     pub fn was_refused_for_overload(&self) -> bool {
-        matches!(self.refusal, Some(Refusal::Overloaded { .. }))
+        self.refusal.as_ref().and_then(Refusal::retry_after).is_some()
     }
 
     pub fn is_open(&self) -> bool {

@@ -313,7 +313,11 @@ impl Client {
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
         match refusal {
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } | Refusal::Compacted { .. } | Refusal::Denied(_) => {
+            Refusal::Invalid(_)
+            | Refusal::TooLarge { .. }
+            | Refusal::Compacted { .. }
+            | Refusal::Denied(_)
+            | Refusal::TooManyWatches { .. } => {
                 self.watches.remove(id);
                 let why = WatchEnd::Refused(refusal.clone());
                 turn.out.push(ClientOutput::WatchEnded { watch: id, why });

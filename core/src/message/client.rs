@@ -439,11 +439,23 @@ pub enum Refusal {
     Alarm(AlarmKind),
     /// This attempt was not executed, because its caller may not do that.
     Denied(Denial),
+    /// Not queued: the user has sent more than `limit` requests a second to this member.
+    RateLimited { limit: u32, retry_after: Span },
+    /// The user has `limit` watches at this member already.
+    TooManyWatches { limit: u32 },
 }
 
 impl Refusal {
     /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
     pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
+
+    /// For a refusal because of too many requests: how long the client should wait.
+    pub fn retry_after(&self) -> Option<Span> {
+        match *self {
+            Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. } => Some(retry_after),
+            _ => None,
+        }
+    }
 
     /// Whether the refused attempt can never be executed, because it was never proposed.
     pub fn was_never_proposed(&self) -> bool {
@@ -457,6 +469,12 @@ impl fmt::Display for Refusal {
             Refusal::NotLeader { leader: Some(leader) } => write!(f, "not the leader; {leader} leads"),
             Refusal::NotLeader { leader: None } => f.write_str("no leader is known"),
             Refusal::Denied(denial) => denial.fmt(f),
+            Refusal::RateLimited { limit, .. } => {
+                write!(f, "the user's limit of {limit} requests a second is reached; see `ios user limit --help`")
+            }
+            Refusal::TooManyWatches { limit } => {
+                write!(f, "the user's limit of {limit} watches is reached; see `ios user limit --help`")
+            }
             Refusal::NotReady => f.write_str("the member is still starting"),
             Refusal::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
             Refusal::Invalid(why) => write!(f, "invalid request: {why}"),

@@ -15,6 +15,7 @@
 
 mod announcements;
 mod long_batches;
+mod rate_limits;
 mod ready_reads;
 mod replay;
 mod requests;
@@ -54,6 +55,7 @@ use announcements::Announcements;
 use core::fmt;
 use long_batches::LongBatches;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use rate_limits::RateLimits;
 use ready_reads::ReadyReads;
 use replay::{StateReplay, execute_batch};
 use requests::reply;
@@ -163,6 +165,7 @@ pub struct Node<S> {
     opening_notes: Vec<Output>,
     connections: BTreeSet<ConnectionId>,
     announcements: Announcements,
+    rate_limits: RateLimits,
     ready_reads: ReadyReads,
     watches: Watches,
     /// A buffer for the results of a batch, reused to avoid allocations.
@@ -277,6 +280,7 @@ impl<S: Service> Node<S> {
             opening_notes,
             connections: BTreeSet::new(),
             announcements: Announcements::default(),
+            rate_limits: RateLimits::default(),
             ready_reads: ReadyReads::default(),
             answers: Vec::new(),
             latencies: Latencies::default(),

@@ -42,6 +42,9 @@ impl<S: Service> Node<S> {
         {
             return deny(out, (connection, key), &caller, denial);
         }
+        if let Err(refusal) = self.check_limits(&caller, &body) {
+            return out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
+        }
         let result = match body {
             Body::Login(_) => Err(Refusal::Invalid("a login must be the first request of its connection".to_string())),
             Body::Write { session, sequence, acked, timeout, payload } => {
@@ -89,6 +92,25 @@ impl<S: Service> Node<S> {
             Err(refusal) => {
                 out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
             }
+        }
+    }
+
+    /// Enforces the limits of the caller's user.
+    #[inline]
+    fn check_limits(&mut self, caller: &Caller, body: &Body) -> Result<(), Refusal> {
+        let (service, caller) = (self.machine.service(), caller.borrowed());
+        let limits = service.limits_of(caller);
+        if let (Some(limit), Body::Watch { .. }) = (limits.watches, body)
+            && self.watches.count_of(caller.tenant()) >= limit.get() as usize
+        {
+            return Err(Refusal::TooManyWatches { limit: limit.get() });
+        }
+        match (limits.requests_per_second, body) {
+            (Some(_), Body::Write { payload, .. }) if service.is_urgent(payload) => Ok(()),
+            (Some(limit), Body::Write { .. } | Body::Read { .. } | Body::Watch { .. }) => {
+                self.rate_limits.admit(self.now, caller.tenant(), limit)
+            }
+            _ => Ok(()),
         }
     }
 

@@ -27,7 +27,7 @@ use crate::{
     configuration::Configuration,
     ids::{Index, Revision},
     message::{AlarmKind, Refusal, Usage, Utilization},
-    rights::{Action, AuthStatus, Denial},
+    rights::{Action, AuthStatus, Denial, UserLimits},
     service::origin::RestoredLeases,
     time::{Span, Time},
 };
@@ -229,6 +229,11 @@ count_methods! {
         /// another user, and is below `u64::MAX`. `None` while the service does not check its callers.
         fn identify(&self, _caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
             Ok(None)
+        }
+
+        /// The limits of the user of `caller`.
+        fn limits_of(&self, _caller: CallerRef<'_>) -> UserLimits {
+            UserLimits::default()
         }
 
         /// It must change whenever a caller may have lost a right.

@@ -271,6 +271,7 @@ fn client_request_encoding_is_stable() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "the lines are the expected bytes")]
 fn client_response_encoding_is_stable() {
     let expected = expect![[r#"
         Welcome b506030005000000000000005588a8744b3204f9
@@ -315,6 +316,10 @@ fn client_response_encoding_is_stable() {
           0501e80703090e01
         Refused b506030008000000000000008d1cc9f1292fc85b
           0501e80703090f02
+        Refused b50603000c000000000000004fd0d64ade53fd59
+          0501e807030910e807c0843d
+        Refused b50603000800000000000000dd2d585e062a95e3
+          0501e80703091164
         Status b50603001c00000000000000e8edad7fa5ca4390
           06050004010507ac0202010203000102020002040408640102030401
         Members b506030028000000000000007ae9a23c05392c15

@@ -242,7 +242,7 @@ fn in_force() -> InForce {
     InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
 }
 
-fn refusals() -> [Refusal; 16] {
+fn refusals() -> [Refusal; 18] {
     [
         Refusal::NotLeader { leader: Some(NodeId(1)) },
         Refusal::NotReady,
@@ -260,6 +260,8 @@ fn refusals() -> [Refusal; 16] {
         Refusal::NoChange("n2 does not answer".into()),
         Refusal::Alarm(AlarmKind::Corrupt),
         Refusal::Denied(crate::rights::Denial::Forbidden),
+        Refusal::RateLimited { limit: 1000, retry_after: Span::millis(1) },
+        Refusal::TooManyWatches { limit: 100 },
     ]
 }
 

@@ -7,7 +7,7 @@ use alloc::{string::String, vec::Vec};
 use core::fmt;
 use iosdb_core::{
     Caller, Index, Span, Time,
-    rights::{AuthStatus, Right},
+    rights::{AuthStatus, Right, UserLimits},
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,23 @@ pub struct Permission {
     pub allow: Allow,
 }
 
-/// An operation on users, roles or tokens. A `password` is a hash; a user without one needs a certificate.
+/// What has limits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Subject {
+    User,
+    Role,
+}
+
+/// The bytes that the keys with a prefix may take, and take now. A key counts with its value and its overhead.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Quota {
+    pub prefix: Vec<u8>,
+    pub limit: u64,
+    pub used: u64,
+}
+
+/// An operation on users, roles, tokens or quotas. A `password` is a hash; a user without one needs a
+/// certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AuthRequest<'a> {
     Enable,
@@ -108,7 +124,7 @@ pub enum AuthRequest<'a> {
     Roles,
     /// Does nothing, but needs this right.
     Check(Right),
-    /// Returns the hash of a password. Only a member may send this request and the following ones.
+    /// Returns the hash of a password. Only a member may send this request and those about tokens.
     PasswordOf {
         name: &'a str,
     },
@@ -124,11 +140,28 @@ pub enum AuthRequest<'a> {
     ShowToken {
         hash: TokenHash,
     },
+    /// Replaces all limits of a user or role.
+    SetLimits {
+        subject: Subject,
+        name: &'a str,
+        limits: UserLimits,
+    },
+    /// Returns the limits in force. Those of a user include what his roles set.
+    ShowLimits {
+        subject: Subject,
+        name: &'a str,
+    },
+    /// Sets a [`Quota`], or removes it. A new one visits all keys with the prefix.
+    SetQuota {
+        prefix: &'a [u8],
+        limit: Option<u64>,
+    },
+    Quotas,
 }
 
 impl AuthRequest<'_> {
     pub fn writes(&self) -> bool {
-        use AuthRequest::{Check, PasswordOf, Roles, ShowRole, ShowToken, ShowUser, Status, Users};
+        use AuthRequest::{Check, PasswordOf, Quotas, Roles, ShowLimits, ShowRole, ShowToken, ShowUser, Status, Users};
         !matches!(
             self,
             Status
@@ -139,6 +172,8 @@ impl AuthRequest<'_> {
                 | Check(_)
                 | PasswordOf { .. }
                 | ShowToken { .. }
+                | ShowLimits { .. }
+                | Quotas
         )
     }
 }
@@ -164,6 +199,8 @@ pub enum AuthReply {
         end: Time,
     },
     Failed(AuthError),
+    Limits(UserLimits),
+    Quotas(Vec<Quota>),
 }
 
 /// The reason why an [`AuthRequest`] has changed nothing.
@@ -186,6 +223,9 @@ pub enum AuthError {
     /// The token does not exist, or the password has changed.
     InvalidToken,
     TooLarge,
+    QuotaNotFound,
+    NestedQuota,
+    RootHasNoLimits,
 }
 
 impl fmt::Display for AuthError {
@@ -207,11 +247,14 @@ impl fmt::Display for AuthError {
             }
             Self::InvalidRange => "the key of a permission must not be empty, and must be below its end",
             Self::InvalidToken => "the token or password is no longer valid",
+            Self::QuotaNotFound => "this prefix has no quota; see `ios quota list`",
+            Self::NestedQuota => "one prefix with a quota must not begin with another; see `ios quota list`",
+            Self::RootHasNoLimits => "root can have no limits, because it may have to lift those of others",
             Self::TooLarge => {
                 return write!(
                     f,
-                    "a limit is reached: {NAMES_MAX} users, {NAMES_MAX} roles of {} MiB together, {ROLES_OF_USER_MAX} \
-                     roles of a user, {PERMISSIONS_OF_ROLE_MAX} permissions of a role, \
+                    "a limit is reached: {NAMES_MAX} users, {NAMES_MAX} quotas, {NAMES_MAX} roles of {} MiB together, \
+                     {ROLES_OF_USER_MAX} roles of a user, {PERMISSIONS_OF_ROLE_MAX} permissions of a role, \
                      {FIELD_BYTES_MAX} bytes of a key",
                     ROLE_BYTES_MAX >> 20
                 );

@@ -194,6 +194,10 @@ pub enum ExecutionError {
     FutureRevision(Revision),
     /// The request visits or deletes too many keys, or its result does not fit into a reply.
     TooLarge,
+    /// The request adds bytes below this prefix, beyond its quota of this many bytes.
+    OverQuota(Box<[u8]>, u64),
+    /// The user owns as many leases as his limit allows.
+    TooManyLeases(u64),
 }
 
 impl fmt::Display for ExecutionError {
@@ -213,6 +217,14 @@ impl fmt::Display for ExecutionError {
             }
             ExecutionError::FutureRevision(current) => {
                 write!(f, "that revision is in the future; the current one is {current}")
+            }
+            ExecutionError::OverQuota(prefix, limit) => write!(
+                f,
+                "the keys below \"{}\" would exceed their quota of {limit} bytes; see `ios quota --help`",
+                prefix.escape_ascii()
+            ),
+            ExecutionError::TooManyLeases(limit) => {
+                write!(f, "the user's limit of {limit} leases is reached; see `ios user limit --help`")
             }
             ExecutionError::TooLarge => f.write_str(
                 "the request touches too many keys or bytes; split it, set limits, or use a read-only request \
@@ -247,6 +259,8 @@ impl Codec<'_> for ExecutionError {
             ExecutionError::Compacted(revision) => (7, b"", revision.0),
             ExecutionError::FutureRevision(revision) => (8, b"", revision.0),
             ExecutionError::TooLarge => (9, b"", 0),
+            ExecutionError::OverQuota(prefix, limit) => (10, prefix, *limit),
+            ExecutionError::TooManyLeases(limit) => (11, b"", *limit),
         };
         out.push(tag);
         push_bytes(out, key);
@@ -266,6 +280,8 @@ impl Codec<'_> for ExecutionError {
             7 => ExecutionError::Compacted(Revision(number)),
             8 => ExecutionError::FutureRevision(Revision(number)),
             9 => ExecutionError::TooLarge,
+            10 => ExecutionError::OverQuota(key, number),
+            11 => ExecutionError::TooManyLeases(number),
             _ => return None,
         })
     }
@@ -315,7 +331,8 @@ impl<'a> Reply<'a> {
 }
 
 impl AuthReply {
-    /// Decodes the store's reply. Returns `None` if it does not answer an [`AuthRequest`].
+    /// Decodes the store's reply. Returns `None` if it does not answer an
+    /// [`AuthRequest`](crate::auth::AuthRequest).
     pub fn from_reply(reply: &[u8]) -> Option<Result<Self, AuthError>> {
         let Ok(Reply::Outcomes(mut outcomes)) = Reply::decode(reply) else { return None };
         match outcomes.pop()? {

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use iosdb_core::{
     Caller, Change, Configuration, ConfigurationDraft, NodeId, NodeStep, Note, Options, Output, Participant,
-    RamCluster, Sequence, SessionId, Span, StepObserver, USERS_LEVEL,
+    RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
-    rights::Denial,
+    rights::{Denial, UserLimits},
     service::Service,
 };
 use iosdb_store::{
-    Operation, Store,
-    auth::{Allow, AuthReply, AuthRequest},
+    Keys, Operation, Store, Watch,
+    auth::{Allow, AuthReply, AuthRequest, Subject},
     encode,
 };
 use rand_chacha::{
@@ -131,4 +131,19 @@ fn the_leader_checks_a_change_that_a_follower_with_old_rights_forwards() {
         assert!(matches!(refusal, Refusal::Deposed { .. }), "the follower has forwarded it: {refusal}");
         assert_eq!(world.cluster.node(N0).unwrap().epoch() == epoch, !is_revoked);
     }
+}
+
+#[test]
+fn a_member_enforces_the_limits_of_a_user() {
+    let mut world = World::new();
+    world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
+    let limits = UserLimits { requests_per_second: 3.try_into().ok(), watches: 1.try_into().ok(), leases: None };
+    world.manage(N0, AuthRequest::SetLimits { subject: Subject::Role, name: "r", limits });
+    let payload = Watch::new(Keys::One(b"k")).to_bytes();
+    let watch = Body::Watch { from: Revision(1), credit: 1000, payload };
+    let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
+    assert!(world.ask(N0, "ada", watch.clone()).is_ok());
+    assert_eq!(world.ask(N0, "ada", watch), Err(Refusal::TooManyWatches { limit: 1 }));
+    let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.ask(N0, user, read.clone()).err());
+    assert!(matches!(verdicts, [None, None, None, Some(Refusal::RateLimited { limit: 3, .. })]), "{verdicts:?}");
 }

@@ -151,6 +151,9 @@ impl From<ExecutionError> for Error {
             ExecutionError::Compacted(_) => COMPACTED,
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
             ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
+            ExecutionError::OverQuota(..) | ExecutionError::TooManyLeases(_) => {
+                Error::beyond(ResourceExhausted, Limit::User, error)
+            }
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
                 Error::with_text(Code::Internal, error.to_string())
             }
@@ -172,7 +175,12 @@ impl From<AuthError> for Error {
             AuthError::NotEnabled => return AUTH_NOT_ENABLED,
             AuthError::RootIsNeeded | AuthError::InvalidRange => return INVALID_AUTH_MANAGEMENT,
             AuthError::InvalidToken => return AUTH_FAILED,
-            AuthError::BuiltInRole | AuthError::InvalidName | AuthError::TooLarge => {
+            AuthError::BuiltInRole
+            | AuthError::InvalidName
+            | AuthError::TooLarge
+            | AuthError::QuotaNotFound
+            | AuthError::NestedQuota
+            | AuthError::RootHasNoLimits => {
                 return Error::with_text(InvalidArgument, error.to_string());
             }
         };
@@ -190,6 +198,9 @@ impl From<Refusal> for Error {
             Refusal::NoStorage | Refusal::Alarm(AlarmKind::NoSpace) => NO_SPACE,
             Refusal::Alarm(AlarmKind::Corrupt) => CORRUPT,
             Refusal::Compacted { .. } => COMPACTED,
+            Refusal::RateLimited { .. } | Refusal::TooManyWatches { .. } => {
+                Error::beyond(ResourceExhausted, Limit::User, refusal)
+            }
             Refusal::Denied(Denial::NoUser) => NO_USER,
             Refusal::Denied(Denial::Credentials) => INVALID_TOKEN,
             Refusal::Denied(Denial::Forbidden) => PERMISSION_DENIED,

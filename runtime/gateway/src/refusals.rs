@@ -18,6 +18,8 @@ pub enum Limit {
     ReplyBytes,
     /// The keys that one request may visit.
     RequestKeys,
+    /// A limit of a user, or the quota of a prefix.
+    User,
 }
 
 /// The number of refusals at each limit, in the order of [`Limit::ALL`].
@@ -25,7 +27,7 @@ pub type Refusals = [u64; Limit::ALL.len()];
 
 impl Limit {
     /// In the order of their declaration.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::CallsMax,
         Self::ClientsMax,
         Self::ClientsMemory,
@@ -35,6 +37,7 @@ impl Limit {
         Self::Overload,
         Self::ReplyBytes,
         Self::RequestKeys,
+        Self::User,
     ];
 
     /// The label in [`REFUSALS_METRIC`]. It is the name of the setting, if one setting decides the limit.
@@ -49,6 +52,7 @@ impl Limit {
             Self::Overload => "overload",
             Self::ReplyBytes => "reply_bytes",
             Self::RequestKeys => "request_keys",
+            Self::User => "user",
         }
     }
 }

@@ -98,6 +98,7 @@ pub(super) fn answer(outcome: &Outcome, reply_format: &ReplyFormat) -> Response 
             let status = match why {
                 WhyNotDone::Refused(Refusal::Invalid(_)) => 400,
                 WhyNotDone::Refused(Refusal::Denied(_)) => 403,
+                WhyNotDone::Deadline { last: Some(Refusal::RateLimited { .. }) } => 429,
                 WhyNotDone::Refused(Refusal::TooLarge { .. }) => 413,
                 _ => 503,
             };

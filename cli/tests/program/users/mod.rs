@@ -172,3 +172,15 @@ fn a_new_disk_joins_as_an_operator() {
     eventually("the new disk votes", || command_of(&cluster, "ops", &["health"]).output().unwrap().status.success());
     assert_eq!(ask(cluster.http_address(lost), "GET /keys/k", "", b"").0, 401);
 }
+
+#[test]
+fn a_client_waits_for_its_rate_limit_and_names_it_at_its_timeout() {
+    let (cluster, _) = protected(1);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
+    as_root(&cluster, &["user", "limit", "ada", "--requests", "1"]);
+    let put = |timeout| code_and_text(&mut command_of(&cluster, "ada", &["put", "ada/a", "1", "--timeout", timeout]));
+    let start = std::time::Instant::now();
+    assert_eq!([put("15s").0, put("15s").0, put("15s").0], [0; 3]);
+    assert!(start.elapsed() >= Duration::from_secs(2));
+    eventually("a refusal names the limit", || put("400ms").1.contains("limit of 1 requests a second"));
+}

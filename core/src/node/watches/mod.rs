@@ -168,6 +168,10 @@ impl Watches {
         self.watches.is_empty()
     }
 
+    pub fn count_of(&self, tenant: Tenant) -> usize {
+        self.counts.of(tenant)
+    }
+
     /// Whether events can be sent now.
     pub fn wants_turn(&self) -> bool {
         !self.queue.is_empty() || !self.backlog.is_empty() || !self.scan.is_empty()

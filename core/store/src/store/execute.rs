@@ -42,7 +42,7 @@ impl Store {
         };
         let mut writer = Writer::new(reply, &self.work_limits);
         let result = self.run(&mut execution, List::new(request), &mut writer);
-        if let Err(error) = result {
+        if let Err(error) = result.and_then(|()| self.check_prefix_quotas(start)) {
             self.undo(start);
             writer.refuse(&error);
         }
@@ -198,6 +198,7 @@ impl Store {
         let before = mem::replace(entry, Entry::new(key_hash, Box::from(value), metadata, change));
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
+        self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.subtract_entry(&key, &before, lease);
         self.history.push(modified, key, Some(before), false);
@@ -289,7 +290,12 @@ impl Store {
         request: crate::auth::AuthRequest<'_>,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
-        self.users.is_available().then(|| writer.auth(self.users.execute(request, at))).ok_or(ExecutionError::Malformed)
+        if !self.users.is_available() {
+            return Err(ExecutionError::Malformed);
+        }
+        writer.auth(self.users.execute(request, at));
+        self.count_new_quotas();
+        Ok(())
     }
 
     // ---- Leases.
@@ -304,6 +310,7 @@ impl Store {
         if self.leases.exists(lease) {
             return Err(ExecutionError::LeaseExists(lease));
         }
+        self.users.check_lease_limit(execution.at.caller)?;
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let lease = if lease == LeaseId::NONE { self.new_lease(execution.at) } else { lease };
         self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });

@@ -34,7 +34,7 @@ use iosdb_core::{
     audit::{self, AuditResult},
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
-    rights::{Action, AuthStatus, Denial},
+    rights::{Action, AuthStatus, Denial, UserLimits},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
 };
 use key::Key;
@@ -215,6 +215,7 @@ impl Store {
         }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
+        self.users.quotas.count(key.as_slice(), entry.weight(&key), 0);
         self.reserved_bytes += entry.reserved_weight(&key);
         self.leases.move_key(&key, LeaseId::NONE, entry.metadata.lease);
         self.entries.insert(key, key_hash, entry);
@@ -232,6 +233,7 @@ impl Store {
         }
         self.hash_sum = self.hash_sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
+        self.users.quotas.count(key.as_slice(), entry.weight(key), 0);
         self.reserved_bytes += entry.reserved_weight(key);
         let lease = entry.metadata.lease;
         let before = mem::replace(found, entry);
@@ -253,6 +255,7 @@ impl Store {
     fn subtract_entry(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.hash_sum = self.hash_sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
+        self.users.quotas.count(key.as_slice(), 0, before.weight(key));
         self.reserved_bytes -= before.reserved_weight(key);
         self.leases.move_key(key, before.metadata.lease, lease);
     }
@@ -275,6 +278,11 @@ impl Service for Store {
     #[inline]
     fn identify(&self, caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
         self.users.identify(caller)
+    }
+
+    #[inline]
+    fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
+        self.users.limits_of(caller)
     }
 
     #[inline]
@@ -441,6 +449,7 @@ impl Service for Store {
         let attached = entries().map(|(key, entry)| (entry.metadata.lease, key));
         self.leases.audit(attached.filter(|(lease, _)| *lease != LeaseId::NONE).collect(), has_snapshot)?;
         self.users.audit(has_snapshot, |lease| self.leases.exists(lease))?;
+        self.audit_quotas()?;
         self.history.audit(has_snapshot)
     }
 

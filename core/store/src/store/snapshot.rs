@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
-//! users   40 to 44, if there ever was a user or role: see [`super::users`]
+//! users   40 to 46, if there ever was a user or role: see [`super::users`]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  key  created  modified  version  lease  change  value                         in the order of keys
 //! change  03  revision  is_deletion u8  key  existed u8  [previous entry, without its key]        oldest first
@@ -171,7 +171,7 @@ impl Store {
                 let is_valid = part.is_empty() && revision <= self.revision;
                 (is_valid && self.history.restore(revision, Key::new(key), before, is_deletion)).then_some(())
             }
-            tag => self.users.restore(tag, part.rest()),
+            tag => self.users.restore(tag, part.rest()).map(|()| self.count_new_quotas()),
         }
     }
 }

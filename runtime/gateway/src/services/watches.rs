@@ -319,7 +319,7 @@ impl WatchStream<'_> {
                 self.call.count_refusal(Limit::Overload);
                 with_reason(error::TOO_MANY_REQUESTS.text.into_owned())
             }
-            Refusal::Denied(_) => with_reason(cancel_reason(&refusal.clone().into())),
+            Refusal::Denied(_) | Refusal::TooManyWatches { .. } => with_reason(cancel_reason(&refusal.clone().into())),
             Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;

@@ -68,7 +68,7 @@ kinds! {
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange Full Alarm
-    } never { Denied };
+    } never { Denied RateLimited TooManyWatches };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store never gives the `never` answers while replies stay below their size limit.
@@ -96,7 +96,7 @@ kinds! {
     // A member refuses a malformed request before it is proposed.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
-    } never { Malformed };
+    } never { Malformed OverQuota TooManyLeases };
     // The recipes whose claims were held. `Report::Leader` stands for the remaining recipe, the observer.
     ClaimKind { Lock Election Semaphore Lease Contender };
     RecipeInput { Outcome Events WatchEnded Wake Proclaim Release };

@@ -5,7 +5,7 @@ use iosdb_core::{
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
-    rights::{Action, AuthStatus, Denial},
+    rights::{Action, AuthStatus, Denial, UserLimits},
     service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, SERVICE_METHOD_COUNT, Service},
 };
 use iosdb_store::Store;
@@ -125,6 +125,10 @@ iosdb_core::count_methods! {
 
         fn identify(&self, caller: CallerRef<'_>) -> Result<Option<std::num::NonZeroU64>, Denial> {
             delegate!(self, service => service.identify(caller))
+        }
+
+        fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
+            delegate!(self, service => service.limits_of(caller))
         }
 
         fn auth_status(&self) -> AuthStatus {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Keys, List, Operation, Put, PutLease, Store, Watch,
-    auth::{AuthRequest, BUILT_IN_ROLES, ROOT},
+    auth::{AuthRequest, BUILT_IN_ROLES, ROOT, Subject},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::num::NonZeroU64;
@@ -20,7 +20,7 @@ use iosdb_core::{
 
 impl Users {
     /// The user of a caller, or `None` for a member.
-    fn user_of<'c>(&self, caller: CallerRef<'c>) -> Result<Option<(&'c str, &User)>, Denial> {
+    pub(super) fn user_of<'c>(&self, caller: CallerRef<'c>) -> Result<Option<(&'c str, &User)>, Denial> {
         match caller.principal() {
             Principal::Nobody => Err(Denial::NoUser),
             Principal::Rejected => Err(Denial::Credentials),
@@ -146,8 +146,10 @@ impl<'s> Check<'s> {
         match request {
             Status => true,
             Check(right) => self.has(right),
-            ShowUser { name } => name == self.name,
-            ShowRole { name } => self.user.roles.contains(name),
+            ShowUser { name } | ShowLimits { subject: Subject::User, name } => name == self.name,
+            ShowRole { name } | ShowLimits { subject: Subject::Role, name } => self.user.roles.contains(name),
+            Quotas => self.has(Right::Monitor),
+            SetLimits { .. } | SetQuota { .. } => false,
             Enable | Disable | Users | Roles => false,
             AddUser { .. } | DeleteUser { .. } | SetPassword { .. } | GrantRole { .. } | RevokeRole { .. } => false,
             AddRole { .. } | DeleteRole { .. } | GrantPermission { .. } | RevokePermission { .. } => false,

@@ -36,8 +36,12 @@ fn describe_change(request: AuthRequest<'_>) -> Option<String> {
         AddRole { name } => format!("add role {name}"),
         DeleteRole { name } => format!("delete role {name}"),
         GrantPermission { role, key, end, allow } => format!("grant {allow:?} on {} to {role}", keys(key, end)),
+        SetLimits { subject, name, limits } => format!("limit {subject:?} {name} to {limits:?}"),
+        SetQuota { prefix, limit: None } => format!("remove the quota of \"{}\"", prefix.escape_ascii()),
+        SetQuota { prefix, limit: Some(limit) } => format!("set the quota of \"{}\" to {limit}", prefix.escape_ascii()),
         RevokePermission { role, key, end } => format!("revoke {} from {role}", keys(key, end)),
         Status | ShowUser { .. } | Users | ShowRole { .. } | Roles | Check(_) => return None,
         PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. } => return None,
+        ShowLimits { .. } | Quotas => return None,
     })
 }

@@ -3,11 +3,11 @@
 use super::{User, Users, roles::Role, tokens::Token};
 use crate::auth::{
     AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, FIELD_BYTES_MAX, NAMES_MAX, PERMISSIONS_OF_ROLE_MAX, Permission,
-    ROLE_BYTES_MAX, ROLES_OF_USER_MAX, ROOT, TOKEN_TTL, TokenHash,
+    ROLE_BYTES_MAX, ROLES_OF_USER_MAX, ROOT, Subject, TOKEN_TTL, TokenHash,
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
-use iosdb_core::{Caller, Time, service::ApplyContext};
+use iosdb_core::{Caller, Time, rights::UserLimits, service::ApplyContext};
 
 const BUILT_IN_PREFIX: &str = "ios:";
 
@@ -42,6 +42,11 @@ impl Users {
                 let Token { user, version, end } = self.token(&hash, log_time)?.clone();
                 AuthReply::Token { user, version, end }
             }
+            AuthRequest::ShowLimits { subject: Subject::User, name } => {
+                AuthReply::Limits(self.limits_of_user(name, self.user(name)?))
+            }
+            AuthRequest::ShowLimits { subject, name } => AuthReply::Limits(self.limits_set_for(subject, name)),
+            AuthRequest::Quotas => AuthReply::Quotas(self.quotas.list()),
             _ => AuthReply::Done,
         })
     }
@@ -93,7 +98,19 @@ impl Users {
                 let (password, roles) = (password.map(String::from), BTreeSet::new());
                 self.set_user(name, User { id: revision, password, version: revision.get(), roles })?;
             }
-            AuthRequest::DeleteUser { name } => _ = self.users.set(name.into(), None).ok_or(AuthError::UserNotFound)?,
+            AuthRequest::DeleteUser { name } => {
+                self.users.set(name.into(), None).ok_or(AuthError::UserNotFound)?;
+                self.set_limits(Subject::User, name, UserLimits::default());
+            }
+            AuthRequest::SetLimits { name: ROOT, .. } => return Err(AuthError::RootHasNoLimits),
+            AuthRequest::SetLimits { subject, name, limits } => {
+                match subject {
+                    Subject::User => _ = self.user(name)?,
+                    Subject::Role => _ = self.role(name)?,
+                }
+                self.set_limits(subject, name, limits);
+            }
+            AuthRequest::SetQuota { prefix, limit } => self.quotas.set(prefix, limit)?,
             AuthRequest::SetPassword { name, password } => {
                 let user = self.user(name)?.clone();
                 self.set_user(name, User { password: password.map(String::from), version: revision.get(), ..user })?;
@@ -126,6 +143,7 @@ impl Users {
             AuthRequest::DeleteRole { name } => {
                 self.role(name)?;
                 self.roles.set(name.into(), None);
+                self.set_limits(Subject::Role, name, UserLimits::default());
                 let holders = self.users.iter().filter(|(_, user)| user.roles.contains(name));
                 for (holder, mut user) in holders.map(|(name, user)| (name.clone(), user.clone())).collect::<Vec<_>>() {
                     user.roles.remove(name);

@@ -1,9 +1,11 @@
-//! Users, roles, tokens and the owners of leases, as replicated state. [`authorize`] decides what a caller may do.
+//! Users, roles, tokens, limits and the owners of leases, as replicated state. [`authorize`] decides what a caller may
+//! do.
 //!
 //! Until the first user or role is added, this state adds nothing to snapshots or to the hash.
 
 mod authorize;
 mod describe;
+mod limits;
 mod manage;
 mod roles;
 mod table;
@@ -19,9 +21,11 @@ use core::num::NonZeroU64;
 use iosdb_core::{
     CallerRef, LeaseId, Time,
     audit::{self, AuditResult},
+    fair::{Shares, Tenant},
     rights::AuthStatus,
     service::{Captured, SNAPSHOT_COUNTER_MAX, hash_words},
 };
+use limits::{LimitsTable, Quotas};
 use roles::Role;
 use serde::{Deserialize, Serialize};
 use table::Table;
@@ -33,6 +37,8 @@ const USER: u8 = 65;
 const ROLE: u8 = 66;
 const TOKEN: u8 = 67;
 const OWNER: u8 = 68;
+const LIMITS: u8 = 69;
+const QUOTA: u8 = 70;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct User {
@@ -55,6 +61,10 @@ pub(super) struct Users {
     tokens: Tokens,
     /// The id of the user who has granted each lease. A lease from a time without authentication has none.
     owners: Table<u64, NonZeroU64, OWNER>,
+    /// The number of leases of each owner.
+    lease_counts: Shares,
+    limits: LimitsTable,
+    pub quotas: Quotas,
     /// The status at the start of the snapshot in progress, until it is written.
     captured_status: Option<AuthStatus>,
 }
@@ -67,7 +77,8 @@ impl Users {
 
     pub fn hash_with(&self, state: u64) -> u64 {
         let AuthStatus { is_enabled, revision } = self.status;
-        let tables = [self.users.hash, self.roles.hash, self.tokens.table.hash, self.owners.hash];
+        let users = self.users.hash ^ self.limits.hash ^ self.quotas.limits.hash;
+        let tables = [users, self.roles.hash, self.tokens.table.hash, self.owners.hash];
         if revision == 0 { state } else { hash_words([state, is_enabled.into(), revision, hash_words(tables)]) }
     }
 
@@ -91,7 +102,10 @@ impl Users {
 
     /// Returns the previous owner.
     pub fn set_owner(&mut self, lease: LeaseId, owner: Option<NonZeroU64>) -> Option<NonZeroU64> {
-        self.owners.set(lease.0, owner)
+        let previous = self.owners.set(lease.0, owner);
+        previous.into_iter().for_each(|user| self.lease_counts.subtract(Tenant(user.get()), 1));
+        owner.into_iter().for_each(|user| self.lease_counts.add(Tenant(user.get()), 1));
+        previous
     }
 
     /// Starts a snapshot, or aborts it.
@@ -101,6 +115,8 @@ impl Users {
         self.roles.capture(is_wanted);
         self.tokens.table.capture(is_wanted);
         self.owners.capture(is_wanted);
+        self.limits.capture(is_wanted);
+        self.quotas.limits.capture(is_wanted);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -115,6 +131,8 @@ impl Users {
             .or_else(|| self.roles.snapshot_next(part))
             .or_else(|| self.tokens.table.snapshot_next(part))
             .or_else(|| self.owners.snapshot_next(part))
+            .or_else(|| self.limits.snapshot_next(part))
+            .or_else(|| self.quotas.limits.snapshot_next(part))
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -132,7 +150,13 @@ impl Users {
             }
             ROLE => _ = self.roles.decode(row).map(|(name, role)| self.roles.set(name, Some(role)))?,
             TOKEN => self.tokens.table.decode(row).map(|(hash, token)| self.tokens.insert(hash, token))?,
-            OWNER => _ = self.owners.decode(row).map(|(lease, owner)| self.owners.set(lease, Some(owner)))?,
+            OWNER => _ = self.owners.decode(row).map(|(lease, owner)| self.set_owner(LeaseId(lease), Some(owner)))?,
+            LIMITS => {
+                self.limits.decode(row).map(|((subject, name), limits)| self.set_limits(subject, &name, limits))?
+            }
+            QUOTA => {
+                self.quotas.limits.decode(row).and_then(|(prefix, limit)| self.quotas.set(&prefix, Some(limit)).ok())?
+            }
             _ => return None,
         }
         Some(())
@@ -146,6 +170,10 @@ impl Users {
         self.users.audit(has_snapshot)?;
         self.roles.audit(has_snapshot)?;
         self.owners.audit(has_snapshot)?;
+        let owners = self.owners.values().map(|user| (Tenant(user.get()), 1));
+        audit::compare("leases of each owner", &self.lease_counts, &owners.collect())?;
+        self.limits.audit(has_snapshot)?;
+        self.quotas.limits.audit(has_snapshot)?;
         self.tokens.audit(has_snapshot)
     }
 }

@@ -3,14 +3,14 @@
 use crate::{
     Compare, ExecutionError, Keys, List, Operation, OperationReply, Order, Part, Put, PutLease, Range, Relation, Reply,
     SortBy, Store, Target, Watch,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, TOKEN_TTL},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, Subject, TOKEN_TTL},
     encode_list,
 };
 use alloc::{vec, vec::Vec};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Span, Time, USERS_LEVEL,
     backup::RestoredLeases,
-    rights::{Action, Denial, Right},
+    rights::{Action, Denial, Right, UserLimits},
     service::{Access, ApplyContext, Captured, Service},
 };
 use rand_chacha::{
@@ -368,4 +368,70 @@ fn hidden_keys_change_no_answer_and_unwritable_keys_never_change() {
     let allowed: usize = rounds.map(|seed| check_noninterference(&mut Random(ChaCha8Rng::seed_from_u64(seed)))).sum();
     std::println!("{allowed} of {requests} requests were allowed");
     assert!((requests / 10..requests * 9 / 10).contains(&allowed), "both verdicts must be frequent");
+}
+
+impl Harness {
+    /// The reason why the store refuses a request of `ada`, if it does.
+    fn failure(&mut self, operations: &[Operation<'_>]) -> Option<ExecutionError> {
+        let reply = self.send(&user("ada"), &encode_list(operations)).unwrap();
+        self.store.audit().unwrap();
+        if let Ok(Reply::Refused(error)) = Reply::decode(&reply) { Some(error) } else { None }
+    }
+
+    /// Replaces the store with one that is restored from its snapshot.
+    fn reload(&mut self) {
+        let (mut copy, mut part) = (self.store.blank(), Vec::new());
+        self.store.snapshot_begin();
+        while self.store.snapshot_next(&mut part) != Captured::End {
+            assert!(part.is_empty() || copy.restore(&core::mem::take(&mut part)));
+        }
+        assert_eq!(copy.fingerprint(), self.store.fingerprint());
+        self.store = copy;
+    }
+}
+
+#[test]
+fn a_quota_refuses_only_growth_below_its_prefix() {
+    let mut it = Harness::new();
+    it.permit("ada", b"a", b"z", Allow::ReadWrite);
+    let put = |key, value| {
+        Operation::Put(Put { key, value: Some(value), lease: PutLease::To(LeaseId::NONE), previous: false })
+    };
+    let delete = |key| Operation::Delete { keys: Keys::One(key), limit: u32::MAX, previous: false };
+    assert_eq!(it.failure(&[put(b"a/1", b"12"), put(b"a/2", b"12"), put(b"b", b"12")]), None);
+    it.manage(AuthRequest::SetQuota { prefix: b"a/", limit: Some(300) }).unwrap();
+    for prefix in [&b"a"[..], b"a/b"] {
+        assert_eq!(it.manage(AuthRequest::SetQuota { prefix, limit: Some(1) }), Err(AuthError::NestedQuota));
+    }
+    it.reload();
+    let over = Some(ExecutionError::OverQuota(b"a/"[..].into(), 300));
+    assert_eq!(it.failure(&[put(b"c", b""), put(b"a/1", b"123")]), over);
+    assert_eq!(it.store.get(b"c"), None);
+    assert_eq!(it.failure(&[put(b"a/1", b"1"), put(b"a0", &[0; 999])]), None);
+    assert_eq!(it.failure(&[delete(b"a/1"), put(b"a/3", b"1")]), None);
+    assert_eq!(it.failure(&[delete(b"a/2"), put(b"a/3", &[0; 97])]), None);
+    assert_eq!(it.failure(&[put(b"a/3", &[0; 98])]), over);
+    it.manage(AuthRequest::SetQuota { prefix: b"a/", limit: None }).unwrap();
+    assert_eq!(it.failure(&[put(b"a/3", &[0; 98])]), None);
+}
+
+#[test]
+fn the_limit_of_a_user_counts_before_that_of_his_role() {
+    let mut it = Harness::new();
+    let limit = |it: &mut Harness, subject, leases: u32| {
+        let limits = UserLimits { leases: leases.try_into().ok(), ..UserLimits::default() };
+        it.manage(AuthRequest::SetLimits { subject, name: "ada", limits }).unwrap();
+        it.reload();
+    };
+    let grant = [Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(10) }];
+    let granted = |it: &mut Harness| (0..9).take_while(|_| it.failure(&grant).is_none()).count();
+    limit(&mut it, Subject::Role, 3);
+    limit(&mut it, Subject::User, 2);
+    assert_eq!((granted(&mut it), it.failure(&grant)), (2, Some(ExecutionError::TooManyLeases(2))));
+    limit(&mut it, Subject::User, 0);
+    assert_eq!(granted(&mut it), 1);
+    it.now = it.now + Span::secs(11);
+    assert_eq!(granted(&mut it), 3);
+    it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
+    assert_eq!(granted(&mut it), 9);
 }

@@ -1,0 +1,169 @@
+//! The limits that an administrator sets for users and roles, and the quotas for the bytes below a prefix.
+
+use super::{LIMITS, QUOTA, User, Users, table::Table};
+use crate::{
+    ExecutionError, Keys, Store,
+    auth::{AuthError, FIELD_BYTES_MAX, NAMES_MAX, Quota, ROOT, Subject},
+    store::history::{Position, ReadView},
+};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+    vec::Vec,
+};
+use core::ops::Bound;
+use iosdb_core::{
+    CallerRef,
+    audit::{self, AuditResult},
+    fair::Tenant,
+    rights::UserLimits,
+};
+
+/// Has no row without a limit, and none for a user or role that does not exist.
+pub(super) type LimitsTable = Table<(Subject, String), UserLimits, LIMITS>;
+
+/// No prefix begins with another, so a key is below at most one. Both maps have the same prefixes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(in crate::store) struct Quotas {
+    pub(super) limits: Table<Vec<u8>, u64, QUOTA>,
+    /// The sum of the weights of the entries below each prefix.
+    used: BTreeMap<Vec<u8>, u64>,
+}
+
+impl Quotas {
+    /// Records that an entry of `key` has gained or lost weight.
+    #[inline]
+    pub fn count(&mut self, key: &[u8], added: u64, removed: u64) {
+        if !self.used.is_empty()
+            && let Some((prefix, used)) = self.used.range_mut::<[u8], _>(up_to(key)).next_back()
+            && key.starts_with(prefix)
+        {
+            *used = *used + added - removed;
+        }
+    }
+
+    fn prefix_of(&self, key: &[u8]) -> Option<&Vec<u8>> {
+        let (prefix, _) = self.used.range::<[u8], _>(up_to(key)).next_back()?;
+        key.starts_with(prefix).then_some(prefix)
+    }
+
+    pub(super) fn list(&self) -> Vec<Quota> {
+        let rows = self.limits.iter().zip(self.used.values());
+        rows.map(|((prefix, limit), used)| Quota { prefix: prefix.clone(), limit: *limit, used: *used }).collect()
+    }
+
+    /// Sets or removes a quota. A new one counts nothing until [`Store::count_new_quotas`].
+    pub(super) fn set(&mut self, prefix: &[u8], limit: Option<u64>) -> Result<(), AuthError> {
+        if !self.limits.contains_key(prefix) {
+            if limit.is_none() {
+                return Err(AuthError::QuotaNotFound);
+            }
+            if self.limits.keys().any(|other| other.starts_with(prefix) || prefix.starts_with(other)) {
+                return Err(AuthError::NestedQuota);
+            }
+            if prefix.len() > FIELD_BYTES_MAX || self.limits.len() == NAMES_MAX {
+                return Err(AuthError::TooLarge);
+            }
+        }
+        self.limits.set(prefix.into(), limit);
+        if limit.is_none() {
+            self.used.remove(prefix);
+        }
+        Ok(())
+    }
+}
+
+fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (Bound::Unbounded, Bound::Included(key))
+}
+
+impl Users {
+    /// The limits of a caller: for each, the user's own, or else the highest of those that his roles have.
+    #[inline]
+    pub fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
+        if self.limits.is_empty() || !self.status.is_enabled {
+            return UserLimits::default();
+        }
+        self.user_of(caller).ok().flatten().map(|(name, user)| self.limits_of_user(name, user)).unwrap_or_default()
+    }
+
+    pub(super) fn limits_of_user(&self, name: &str, user: &User) -> UserLimits {
+        if name == ROOT {
+            return UserLimits::default();
+        }
+        let own = self.limits_set_for(Subject::User, name);
+        let of_roles: Vec<_> = user.roles.iter().map(|role| self.limits_set_for(Subject::Role, role)).collect();
+        let pick = |limit: fn(&UserLimits) -> _| Option::or(limit(&own), of_roles.iter().filter_map(limit).max());
+        UserLimits {
+            requests_per_second: pick(|it| it.requests_per_second),
+            watches: pick(|it| it.watches),
+            leases: pick(|it| it.leases),
+        }
+    }
+
+    pub(super) fn limits_set_for(&self, subject: Subject, name: &str) -> UserLimits {
+        self.limits.get(&(subject, name.into())).copied().unwrap_or_default()
+    }
+
+    pub(super) fn set_limits(&mut self, subject: Subject, name: &str, limits: UserLimits) {
+        self.limits.set((subject, name.into()), Some(limits).filter(|limits| *limits != UserLimits::default()));
+    }
+
+    /// Fails if the caller may own no further lease.
+    pub fn check_lease_limit(&self, caller: CallerRef<'_>) -> Result<(), ExecutionError> {
+        match (self.limits_of(caller).leases, self.identify(caller)) {
+            (Some(limit), Ok(Some(user))) if self.lease_counts.of(Tenant(user.get())) >= limit.get() as usize => {
+                Err(ExecutionError::TooManyLeases(limit.get().into()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Store {
+    /// Counts the keys below the prefixes that have just got a quota.
+    pub(in crate::store) fn count_new_quotas(&mut self) {
+        let Quotas { limits, used } = &self.users.quotas;
+        if used.len() < limits.len() {
+            let new = limits.keys().filter(|prefix| !used.contains_key(*prefix));
+            let counted: Vec<_> = new.map(|prefix| (prefix.clone(), self.bytes_below(prefix))).collect();
+            self.users.quotas.used.extend(counted);
+        }
+    }
+
+    fn bytes_below(&self, prefix: &[u8]) -> u64 {
+        let end = &mut Vec::new();
+        let entries = self.entries_at(Keys::with_prefix(prefix, b"", end), ReadView::CURRENT);
+        entries.filter_map(|(key, entry)| Some(entry?.weight(key))).sum()
+    }
+
+    /// Fails if the changes since `start` have added bytes below a prefix that is above its quota now.
+    #[inline]
+    pub(in crate::store) fn check_prefix_quotas(&self, start: Position) -> Result<(), ExecutionError> {
+        let quotas = &self.users.quotas;
+        if quotas.used.is_empty() {
+            return Ok(());
+        }
+        let (mut seen, mut growth) = (BTreeSet::new(), BTreeMap::<_, i64>::new());
+        for (_, change) in self.history.range(start..self.history.end()) {
+            let key = &change.key;
+            if let Some(prefix) = quotas.prefix_of(key.as_slice()).filter(|it| quotas.used[*it] > quotas.limits[*it])
+                && seen.insert(key)
+            {
+                let [before, after] = [change.before.as_ref(), self.entries.get(key.as_slice())]
+                    .map(|entry| entry.map_or(0, |entry| entry.weight(key).cast_signed()));
+                *growth.entry(prefix).or_default() += after - before;
+            }
+        }
+        match growth.into_iter().find(|(_, bytes)| *bytes > 0) {
+            Some((prefix, _)) => Err(ExecutionError::OverQuota(prefix[..].into(), quotas.limits[prefix])),
+            None => Ok(()),
+        }
+    }
+
+    pub(in crate::store) fn audit_quotas(&self) -> AuditResult {
+        let Quotas { limits, used } = &self.users.quotas;
+        let counted = limits.keys().map(|prefix| (prefix.clone(), self.bytes_below(prefix))).collect();
+        audit::compare("bytes below the prefixes with a quota", used, &counted)
+    }
+}
