@@ -147,11 +147,8 @@ impl<S: Service> Node<S> {
             return Err(denied(out, &request.caller, denial));
         }
         if let Command::Request { payload, .. } = &request.command {
-            match self.machine.check(Access::Write, payload) {
-                // Whether a write fits into the quota depends on its keys, so only a user of those keys may learn it.
-                Err(Refusal::Full { .. }) if service.authorize(caller, Action::Request(payload)).is_err() => {}
-                result => result?,
-            }
+            self.machine.check(Access::Write, payload)?;
+            service.check_quota(caller, payload)?;
         }
         self.with_turn(out, |replica, turn| replica.submit(turn, request));
         Ok(None)

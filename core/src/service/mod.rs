@@ -219,6 +219,12 @@ count_methods! {
         /// [`Access::Read`] it must not write, whatever the client claims.
         fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
+        /// Checks that there is room for a write that has passed [`Service::check`]. The caller may lack the right to
+        /// it, and must then learn nothing about the state, neither from the result nor from the time that it takes.
+        fn check_quota(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
+            Ok(())
+        }
+
         /// Checks that `caller` may do something. Called on the state that executes a write or answers a read, and
         /// before each response to a watch. For a write, all replicas must make the same decision.
         fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {

@@ -354,8 +354,16 @@ impl Service for Store {
             return Err(RequestError::Invalid(NEEDS_UPGRADE.to_string()));
         }
         self.check_sizes(List::new(request))?;
-        self.check_alarms(List::new(request))?;
-        self.check_quota(List::new(request))
+        self.check_alarms(List::new(request))
+    }
+
+    #[inline]
+    fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+        // The estimate evaluates conditions, so its duration would reveal values. A forbidden write adds nothing.
+        if self.bytes() <= self.limits.quota_bytes || self.authorize(caller, Action::Request(request)).is_err() {
+            return Ok(());
+        }
+        self.check_growth(List::new(request))
     }
 
     fn is_urgent(&self, request: &[u8]) -> bool {

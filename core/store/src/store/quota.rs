@@ -39,11 +39,9 @@ struct Growth {
 }
 
 impl Store {
-    pub(super) fn check_quota(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
+    /// The store must be over its quota.
+    pub(super) fn check_growth(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let quota = self.limits.quota_bytes;
-        if self.bytes() <= quota {
-            return Ok(());
-        }
         let is_below_ceiling = self.bytes() - quota <= (quota / 4).max(HEADROOM_BYTES_MIN);
         let mut growth = Growth::default();
         self.estimate_growth(

@@ -518,6 +518,7 @@ fn requests_are_checked_before_they_are_proposed() {
         harness
             .store
             .check(access, &encode_list(operations))
+            .and_then(|()| harness.store.check_quota(Default::default(), &encode_list(operations)))
             .map_err(|error| format!("{:?}", iosdb_core::message::Refusal::from(error)))
     };
     let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));

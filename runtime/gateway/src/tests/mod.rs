@@ -272,6 +272,7 @@ impl World {
 
     fn execute(&mut self, access: Access, payload: &[u8]) -> Result<Bytes, Refusal> {
         self.store.check(access, payload)?;
+        self.store.check_quota(Default::default(), payload)?;
         let mut reply = Vec::new();
         match access {
             Access::Read => self.store.query(payload, &mut reply),

@@ -50,7 +50,9 @@ impl Comparison {
             let expected = self.model.read(self.model.state(), request);
             assert_eq!(Reply::decode(&reply), Reply::decode(&expected), "{operations:?}");
         }
-        let refusal = self.store.check(Access::Write, request).err().map(Refusal::from);
+        let checked = self.store.check(Access::Write, request);
+        let refusal =
+            checked.and_then(|()| self.store.check_quota(Default::default(), request)).err().map(Refusal::from);
         assert_eq!(refusal, self.model.refusal(self.model.state(), request), "{operations:?}");
         let (index, first_revision) = (Index(self.batches.into()), self.store.revision().next());
         let log_time = Time::ZERO + Span::millis(10 * index.0);

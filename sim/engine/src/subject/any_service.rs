@@ -127,6 +127,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.identify(caller))
         }
 
+        fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+            delegate!(self, service => service.check_quota(caller, request))
+        }
+
         fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
             delegate!(self, service => service.limits_of(caller))
         }

@@ -20,7 +20,9 @@ fn full_store(megabytes: u8) -> Harness {
 }
 
 fn admit(harness: &Harness, operations: &[Operation<'_>]) -> Result<(), RequestError> {
-    harness.store.check(Access::Write, &encode_list(operations))
+    let request = encode_list(operations);
+    harness.store.check(Access::Write, &request)?;
+    harness.store.check_quota(Default::default(), &request)
 }
 
 /// Checks the admission of a transaction whose condition holds.
@@ -57,7 +59,7 @@ fn reserve_is_bounded_and_reclaimed() {
     let at = ApplyContext { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
-        let verdict = harness.store.check(Access::Write, &request);
+        let verdict = harness.store.check_quota(Default::default(), &request);
         verdict.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
     });
     assert_eq!(admitted.count(), 1031, "the reserve is 256 KiB");

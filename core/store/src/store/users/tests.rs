@@ -435,3 +435,14 @@ fn the_limit_of_a_user_counts_before_that_of_his_role() {
     it.manage(AuthRequest::DeleteRole { name: "ada" }).unwrap();
     assert_eq!(granted(&mut it), 9);
 }
+
+#[test]
+fn a_full_store_looks_at_no_key_for_a_caller_without_the_right() {
+    let mut it = Harness::new();
+    let put = encode_list(&[Operation::put(b"secret", &[0; 999])]);
+    it.send(&user("root"), &encode_list(&[Operation::put(b"secret", b"")])).unwrap();
+    it.store.limits.quota_bytes = 1;
+    assert_eq!(it.store.check(Access::Write, &put), Ok(()));
+    let is_refused = |caller: Caller| it.store.check_quota(caller.borrowed(), &put).is_err();
+    assert_eq!([user("root"), user("ada"), Caller::ANONYMOUS].map(is_refused), [true, false, false]);
+}

@@ -123,6 +123,10 @@ impl Service for FaultyStore {
         self.store.check(access, request)
     }
 
+    fn check_quota(&self, caller: iosdb_core::CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+        self.store.check_quota(caller, request)
+    }
+
     fn fingerprint(&self) -> u64 {
         self.store.fingerprint()
     }
