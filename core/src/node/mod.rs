@@ -14,6 +14,7 @@
 //! that output and wakes the node again. The node then executes the batch while disks and peers work.
 
 mod announcements;
+mod freshness;
 mod long_batches;
 mod rate_limits;
 mod ready_reads;
@@ -53,6 +54,7 @@ use alloc::{
 };
 use announcements::Announcements;
 use core::fmt;
+use freshness::Freshness;
 use long_batches::LongBatches;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rate_limits::RateLimits;
@@ -165,6 +167,7 @@ pub struct Node<S> {
     opening_notes: Vec<Output>,
     connections: BTreeSet<ConnectionId>,
     announcements: Announcements,
+    freshness: Freshness,
     rate_limits: RateLimits,
     ready_reads: ReadyReads,
     watches: Watches,
@@ -280,6 +283,7 @@ impl<S: Service> Node<S> {
             opening_notes,
             connections: BTreeSet::new(),
             announcements: Announcements::default(),
+            freshness: Freshness::default(),
             rate_limits: RateLimits::default(),
             ready_reads: ReadyReads::default(),
             answers: Vec::new(),
@@ -626,6 +630,7 @@ impl<S: Service> Node<S> {
         }
         let applied = self.applied;
         self.with_turn(out, |replica, turn| replica.evict(turn, applied));
+        self.record_freshness();
         self.collect_reads(out);
         self.announce_members(out);
         match self.replica.take_fault() {

@@ -155,7 +155,10 @@ impl<S: Service> Node<S> {
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
-        let is_ready = if mode == ReadMode::Stale { self.serves_reads() } else { self.participates() };
+        let is_ready = match mode {
+            ReadMode::Stale => self.serves_reads() && !self.has_outdated_rights(read.caller.borrowed()),
+            ReadMode::Leader | ReadMode::Participant => self.participates(),
+        };
         // A node that has lost its state cannot answer even a stale read. A state restored from a backup keeps the old
         // cluster's revision and lease ids until the start batch is applied.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
@@ -195,7 +198,9 @@ impl<S: Service> Node<S> {
                 });
                 Ok(None)
             }
-            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if self.replica.has_lost_state() => {
+            Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }
+                if self.replica.has_lost_state() || self.has_outdated_rights(caller.borrowed()) =>
+            {
                 Err(Refusal::NotReady)
             }
             Admin::Snapshot { above } => self.snapshot_above(above).map(|it| Some(self.snapshot_response(tag, it))),
@@ -208,7 +213,8 @@ impl<S: Service> Node<S> {
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
     fn check_watch(&self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
-        if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
+        let has_state = self.participates() && !self.replica.has_lost_state() && !self.origin().is_waiting();
+        if !has_state || self.has_outdated_rights(caller.borrowed()) {
             return Err(Refusal::NotReady);
         }
         self.machine

@@ -147,3 +147,16 @@ fn a_member_enforces_the_limits_of_a_user() {
     let verdicts = ["ada", "ada", "root", "ada"].map(|user| world.ask(N0, user, read.clone()).err());
     assert!(matches!(verdicts, [None, None, None, Some(Refusal::RateLimited { limit: 3, .. })]), "{verdicts:?}");
 }
+
+#[test]
+fn a_member_that_is_cut_off_honours_old_rights_for_a_minute() {
+    let (mut world, follower) = (World::new(), NodeId(1));
+    world.manage(N0, AuthRequest::GrantPermission { role: "r", key: b"k", end: b"", allow: Allow::Read });
+    world.cluster.run_for(Span::secs(1));
+    [N0, NodeId(2)].into_iter().for_each(|other| world.cluster.stop(other));
+    let read = Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() };
+    for (wait, refusal) in [(50, None), (20, Some(Refusal::NotReady))] {
+        world.cluster.run_for(Span::secs(wait));
+        assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [refusal, None]);
+    }
+}
