@@ -187,6 +187,7 @@ impl<S: Service> EventLoop<S> {
     fn update_members(&mut self) {
         let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
         self.peers.set_members(self.clock.now(), &members, self.node.votes());
+        self.peers.set_catching_up(self.node.is_catching_up());
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
@@ -195,6 +196,7 @@ impl<S: Service> EventLoop<S> {
     fn check_links(&mut self, now: Time) {
         let Roster { in_force, commit_index, .. } = self.node.roster();
         let is_changing = in_force.epoch > Epoch::ZERO && commit_index < in_force.first;
+        self.peers.set_catching_up(self.node.is_catching_up());
         self.peers.check_links(now, is_changing, &mut self.state.inputs);
     }
 

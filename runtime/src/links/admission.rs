@@ -5,8 +5,8 @@
 //! - The host that the cluster's configuration has for that id. This covers a disk that replaces a lost one.
 //! - A host that the id had before a change, until the change is complete and [`FAREWELL`] has passed. The new members
 //!   may need the log of a removed one, and a removed member stops only if it learns of its removal.
-//! - The host in this member's own file, while this member is a learner or a change is not complete here. It may have
-//!   started after the change began, and then knows the other members only from its file.
+//! - The host in this member's own file, while this member catches up as a learner or a change is not complete here. It
+//!   may know the other members only from its file then. Afterwards the file may still list a removed member.
 //! - A host that an operator has admitted.
 
 use iosdb_core::{NodeId, Span, Time};
@@ -26,18 +26,18 @@ pub(super) struct Admission {
     /// When `former` is cleared. `None` until the change is complete.
     farewell_ends: Option<Time>,
     is_changing: bool,
-    votes: bool,
+    pub(super) is_catching_up: bool,
 }
 
 impl Admission {
     /// Admits no member until [`Admission::set_members`].
     pub(super) fn new(in_file: BTreeMap<NodeId, String>) -> Self {
         let (members, former) = Default::default();
-        Self { in_file, members, former, farewell_ends: None, is_changing: false, votes: true }
+        Self { in_file, members, former, farewell_ends: None, is_changing: false, is_catching_up: false }
     }
 
     /// Sets the members of this epoch. For a member without an address, the file counts.
-    pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+    pub(super) fn set_members(&mut self, members: &BTreeMap<NodeId, Option<String>>) {
         let address = |id, recorded: &Option<String>| recorded.as_ref().or(self.in_file.get(&id)).cloned();
         let new = members.iter().filter_map(|(id, recorded)| Some((*id, address(*id, recorded)?))).collect();
         let old = std::mem::replace(&mut self.members, new);
@@ -45,7 +45,6 @@ impl Admission {
             self.former.insert(removed);
             self.farewell_ends = None;
         }
-        self.votes = votes;
     }
 
     /// Records whether the latest change of members is still incomplete here.
@@ -64,7 +63,7 @@ impl Admission {
         is_valid_for: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
-        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing || !self.votes);
+        let in_file = self.in_file.get(&peer).filter(|_| self.is_changing || self.is_catching_up);
         let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
         if hosts.chain(admitted.iter().map(String::as_str)).any(is_valid_for) {
             return Ok(());
@@ -89,7 +88,7 @@ mod tests {
     fn voter() -> Admission {
         let in_file = (0..).map(NodeId).zip(["a:1", "b:1", "c:1"].map(str::to_owned));
         let mut admission = Admission::new(in_file.collect());
-        admission.set_members(&members(&[(0, None), (1, None)]), true);
+        admission.set_members(&members(&[(0, None), (1, None)]));
         admission
     }
 
@@ -104,13 +103,13 @@ mod tests {
     }
 
     #[test]
-    fn the_file_counts_for_a_learner_and_during_a_change() {
+    fn the_file_counts_while_a_learner_catches_up_and_during_a_change() {
         let mut admission = voter();
         admission.set_changing(Time(1), true);
         assert!(admits(&admission, 2, "c"));
         admission.set_changing(Time(1), false);
         assert!(!admits(&admission, 2, "c"));
-        admission.set_members(&members(&[(0, None), (1, None)]), false);
+        admission.is_catching_up = true;
         assert!(admits(&admission, 2, "c") && !admits(&admission, 2, "b"));
     }
 
@@ -119,7 +118,7 @@ mod tests {
         for after in [members(&[(0, None)]), members(&[(0, None), (1, Some("new"))])] {
             let (mut admission, complete) = (voter(), Time(1) + Span::secs(999));
             admission.set_changing(Time(1), false);
-            admission.set_members(&after, true);
+            admission.set_members(&after);
             for (now, is_changing, expected) in
                 [(Time(2), true, true), (complete, false, true), (complete + FAREWELL, false, false)]
             {

@@ -177,8 +177,13 @@ impl Peers {
     /// this member is a learner. A learner's list of members may be outdated, so a learner also dials all other members
     /// in the file. Established links stay up.
     pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
-        self.admission.set_members(members, votes);
+        self.admission.set_members(members);
         self.set_dials(now, members, votes);
+    }
+
+    /// Records whether this member is a learner that has not caught up yet.
+    pub(crate) fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.admission.is_catching_up = is_catching_up;
     }
 
     fn set_dials(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
