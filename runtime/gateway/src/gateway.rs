@@ -660,7 +660,9 @@ impl Gateway {
         let started = self.call_counts.start(path);
         let refusal = if scope == Scope::Monitoring && !is_probe() {
             error::ONLY_MONITORING
-        } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller)) {
+        } else if self.reached_limits.record("calls_max", !self.calls.has_room(&caller))
+            || !self.has_room_for_stranger(stream.connection, &caller, path)
+        {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
@@ -685,6 +687,19 @@ impl Gateway {
         };
         self.call_counts.end(started, Some(&refusal));
         self.finish(stream, Err(refusal));
+    }
+
+    /// Some methods need no user, and a call may stay open for ever. So strangers get only a small part of all calls.
+    fn has_room_for_stranger(&self, connection: ConnectionId, caller: &Caller, path: &str) -> bool {
+        const PROBES_OF_CONNECTION_MAX: usize = 16;
+        const CALLS_OF_ADDRESS_MAX: usize = 1024;
+        if self.scope(connection) == Scope::Monitoring {
+            return self.in_flight_counts.get(&connection).is_none_or(|count| *count < PROBES_OF_CONNECTION_MAX);
+        }
+        !self.is_auth_enabled()
+            || caller.borrowed().user().is_some()
+            || self.calls.count_of(caller) < CALLS_OF_ADDRESS_MAX
+            || services::find(path).is_some_and(|(need, _)| need != Need::Nothing)
     }
 
     fn finish(&mut self, stream: StreamId, result: Result<(), error::Error>) {

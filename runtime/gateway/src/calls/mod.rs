@@ -98,6 +98,11 @@ impl Calls {
         shared.calls.has_room(caller.borrowed().tenant(), shared.limits.calls_max)
     }
 
+    /// Number of calls in the share of this caller.
+    pub fn count_of(&self, caller: &Caller) -> usize {
+        self.shared.borrow().calls.of(caller.borrowed().tenant())
+    }
+
     /// Number of open watches.
     pub fn watch_count(&self) -> usize {
         self.tasks.values().map(|task| task.inbox.borrow().watches.len()).sum()

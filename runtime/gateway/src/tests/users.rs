@@ -2,7 +2,7 @@
 
 use super::{CONNECTION, World, limits::put};
 use crate::{
-    Gateway, Limits, Retention, error,
+    Gateway, Limit, Limits, Retention, Scope, error,
     messages::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
 };
 use iosdb_core::{
@@ -91,4 +91,19 @@ fn the_compactor_may_compact() {
         world.store.authorize(request.caller.borrowed(), iosdb_core::rights::Action::Request(payload)).is_ok()
     };
     assert!(world.requests.iter().filter(is_allowed_write).count() > 0 && world.store.oldest().0 > 0);
+}
+
+#[test]
+fn idle_calls_of_a_stranger_are_bounded_and_keep_no_user_out() {
+    for (scope, calls_max) in [(Scope::Monitoring, 16), (Scope::Full, 1024)] {
+        let world = &mut world();
+        world.gateway.set_caller(CONNECTION, Caller::from_address(([10, 0, 0, 7], 1).into()));
+        world.gateway.set_scope(CONNECTION, scope);
+        let _calls: Vec<_> = (0..calls_max + 5).map(|_| world.open("/grpc.health.v1.Health/Check", &[])).collect();
+        world.wait(Span::millis(1));
+        assert_eq!(world.gateway.refusals()[Limit::CallsMax as usize], 5);
+        if scope == Scope::Full {
+            assert_eq!(read_with(world, "secret.4").0.borrowed().user(), Some("root"));
+        }
+    }
 }
