@@ -161,10 +161,13 @@ impl Call {
     /// Verifies a password, and returns a new token: a secret, and the index of the log entry that has its hash.
     pub async fn issue_token(&self, credentials: &Credentials) -> Result<String, Error> {
         let is_off = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
-        if !self.auth_status().is_enabled
-            && is_off(auth_reply(&self.read_recent(AuthRequest::Status.to_bytes()).await?)?)
-        {
-            return Err(error::AUTH_NOT_ENABLED);
+        if !self.auth_status().is_enabled {
+            // This member may lag. A denial shows that authentication is on.
+            match self.read_recent(AuthRequest::Status.to_bytes()).await {
+                Ok(reply) if is_off(auth_reply(&reply)?) => return Err(error::AUTH_NOT_ENABLED),
+                Err(error) if !error.is_denial() => return Err(error),
+                _ => {}
+            }
         }
         let version = self.verify(credentials, &[true]).await?.ok_or(error::AUTH_FAILED)?;
         let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
