@@ -141,10 +141,12 @@ impl<S: Service> Node<S> {
         }
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
         // A stranger adds nothing to the log. Only the leader's state is recent enough to tell who is one.
-        if let Err(denial) = service.identify(caller)
-            && self.replica.role() == Role::Leader
-        {
-            return Err(denied(out, &request.caller, denial));
+        if let Err(denial) = service.identify(caller) {
+            if self.replica.role() == Role::Leader {
+                return Err(denied(out, &request.caller, denial));
+            } else if request.waiter.can_change_member() {
+                return Err(Refusal::NotLeader { leader: self.replica.leader() });
+            }
         }
         if let Command::Request { payload, .. } = &request.command {
             self.machine.check(Access::Write, payload)?;

@@ -100,7 +100,7 @@ impl Waiter {
     }
 
     /// Whether this is a client that can follow a redirect. A [local](ConnectionId::is_local) client cannot.
-    pub(super) fn can_change_member(&self) -> bool {
+    pub fn can_change_member(&self) -> bool {
         self.connection().is_some_and(|connection| !connection.is_local())
     }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Change, Configuration, ConfigurationDraft, NodeId, NodeStep, Note, Options, Output, Participant,
-    RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL,
+    Caller, Change, Configuration, ConfigurationDraft, DiskNonce, NodeId, NodeStep, Note, Options, Output, Participant,
+    RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Denial, UserLimits},
     service::Service,
@@ -158,5 +158,38 @@ fn a_member_that_is_cut_off_honours_old_rights_for_a_minute() {
     for (wait, refusal) in [(50, None), (20, Some(Refusal::NotReady))] {
         world.cluster.run_for(Span::secs(wait));
         assert_eq!(["ada", "root"].map(|user| world.ask(follower, user, read.clone()).err()), [refusal, None]);
+    }
+}
+
+#[test]
+fn a_follower_forwards_nothing_for_a_stranger() {
+    let mut world = World::new();
+    world.cluster.run_for(Span::secs(1));
+    assert_eq!(world.ask(NodeId(1), "eve", Body::Register), Err(Refusal::NotLeader { leader: Some(N0) }));
+    assert_eq!(world.ask(N0, "eve", Body::Register), Err(Refusal::Denied(Denial::Forbidden)));
+}
+
+#[test]
+fn a_new_disk_serves_no_data_until_it_knows_the_users() {
+    let (mut world, new) = (World::new(), NodeId(2));
+    world.cluster.stop(new);
+    world.cluster.run_for(Span::secs(1));
+    let bootstrapped = world.cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
+    let disk = journal::format_to_join(new, 99, &world.cluster.configuration, bootstrapped).unwrap();
+    world.cluster.replace_disk(new, disk);
+    world.cluster.start(new).unwrap();
+    world.cluster.settle();
+    world.cluster.cuts.extend([(new, N0), (new, NodeId(1))]);
+    let requests = [
+        Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() },
+        Body::Watch { from: Revision(1), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() },
+        Admin::Snapshot { above: None }.into(),
+    ];
+    for refusal in [Refusal::NotReady, Refusal::Denied(Denial::Forbidden)] {
+        world.cluster.run_for(Span::secs(3));
+        requests
+            .iter()
+            .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(refusal.clone()), "{body:?}"));
+        world.cluster.cuts.clear();
     }
 }

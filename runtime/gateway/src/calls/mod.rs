@@ -36,10 +36,10 @@ use crate::{
 use inbox::{Completion, Inbox};
 use iosdb_core::{
     Caller, ConnectionId, Input, Span, Time,
-    client::ExecutionMode,
-    message::{ClientResponse, RequestKey},
+    client::{ExecutionMode, Outcome, WhyNotDone},
+    message::{ClientResponse, ReadMode, Refusal, RequestKey},
 };
-use iosdb_store::{Operation, Reply, encode_list};
+use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
 use state::{LEADER_CHECK_INTERVAL, Recipient, Shared};
 use std::{
     cell::{Cell, RefCell},
@@ -300,8 +300,16 @@ impl Calls {
 
     /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
     pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
+        // A follower would forward the write of a stranger into the log. A read gets the same denial.
+        let is_write = request.execution_mode == ExecutionMode::Write;
+        let (recipient, request) = if is_write && self.is_auth_enabled() && request.caller.borrowed().user().is_none() {
+            let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), AuthRequest::Status.to_bytes());
+            (Recipient::Stranger(id), StoreRequest { execution_mode, payload, ..request })
+        } else {
+            (Recipient::Driver(id), request)
+        };
         let mut shared = self.shared.borrow_mut();
-        let id = shared.new_request(Recipient::Driver(id));
+        let id = shared.new_request(recipient);
         shared.sessions.submit(now, id, request);
     }
 
@@ -345,6 +353,12 @@ impl Calls {
         match (shared.recipients.remove(&request), completion) {
             (Some(Recipient::Driver(id)), Completion::Store(outcome)) => {
                 shared.outputs.push(CallOutput::Executed(id, outcome));
+            }
+            (Some(Recipient::Stranger(id)), Completion::Store(outcome)) => {
+                // Without a denial, authentication has just been turned off, and a retry will succeed.
+                let why =
+                    if let Outcome::NotDone { why } = outcome { why } else { WhyNotDone::Refused(Refusal::NotReady) };
+                shared.outputs.push(CallOutput::Executed(id, Outcome::NotDone { why }));
             }
             (Some(Recipient::Compactor), Completion::Store(outcome)) => {
                 let has_compacted = error::result_of(outcome)

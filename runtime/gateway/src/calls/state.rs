@@ -35,6 +35,8 @@ pub(crate) enum CallOutput {
 pub(super) enum Recipient {
     Call(CallId),
     Driver(HttpRequestId),
+    /// The driver, whose write is not submitted because its caller has no user.
+    Stranger(HttpRequestId),
     Compactor,
 }
 
