@@ -8,37 +8,48 @@ use iosdb_core::{Span, Time};
 const DELETION_TIME: Span = Span(8_000);
 const VISIT_TIME: Span = Span(500);
 
+/// Bounds the work of the estimate itself, as that of the execution is bounded.
+struct Budget {
+    keys_left: usize,
+    /// What the first [`Operation::AllowLarge`] adds.
+    large_visits: usize,
+}
+
 impl Store {
     pub(super) fn expiry_time(&self, log_time: Time) -> Span {
         let keys = self.leases.expired_sizes(log_time).take(self.work_limits.expired_keys).max().unwrap_or(0);
         DELETION_TIME.times(keys as u64)
     }
 
-    /// An upper bound for the operations. It counts both branches of a transaction, and no single keys. `keys_left`
-    /// bounds the work of the estimate itself.
-    pub(super) fn operations_time(&self, operations: List<'_, Operation<'_>>, keys_left: &mut usize) -> Span {
+    /// An upper bound for a request. It counts both branches of a transaction, and no single keys.
+    pub(super) fn request_time(&self, request: &[u8]) -> Span {
+        let budget = &mut Budget { keys_left: self.work_limits.request_keys, large_visits: self.large_visits() };
+        self.operations_time(List::new(request), budget)
+    }
+
+    fn operations_time(&self, operations: List<'_, Operation<'_>>, budget: &mut Budget) -> Span {
         let mut time = Span::ZERO;
         // The bytes come from a peer, so they may be malformed.
         for operation in operations.into_iter().map_while(|operation| operation) {
             time.0 += match operation {
-                Operation::Delete { keys, limit, .. } => DELETION_TIME.times(self.count(keys, limit, keys_left)),
+                Operation::Delete { keys, limit, .. } => DELETION_TIME.times(self.count(keys, limit, budget)),
                 Operation::Revoke { lease } => DELETION_TIME.times(self.leases.keys(lease).len() as u64),
                 Operation::Range(range) => {
                     let stops_at_limit = range.order == Order::default() && !range.is_filtered();
                     VISIT_TIME.times(self.count(
                         range.keys,
                         if stops_at_limit { range.limit } else { u32::MAX },
-                        keys_left,
+                        budget,
                     ))
                 }
                 Operation::If { compares, then, otherwise } => {
                     let compared = compares.into_iter().map_while(|compare| compare);
-                    let compared = compared.map(|compare| self.count(compare.keys, u32::MAX, keys_left)).sum();
-                    let branches = [then, otherwise].map(|branch| self.operations_time(branch, keys_left).0);
+                    let compared = compared.map(|compare| self.count(compare.keys, u32::MAX, budget)).sum();
+                    let branches = [then, otherwise].map(|branch| self.operations_time(branch, budget).0);
                     Span(VISIT_TIME.times(compared).0 + branches[0] + branches[1])
                 }
                 Operation::AllowLarge => {
-                    *keys_left = self.work_limits.request_keys.saturating_add(self.large_visits());
+                    budget.keys_left = budget.keys_left.saturating_add(core::mem::take(&mut budget.large_visits));
                     Span::ZERO
                 }
                 _ => Span::ZERO,
@@ -48,12 +59,12 @@ impl Store {
         time
     }
 
-    fn count(&self, keys: Keys<'_>, limit: u32, keys_left: &mut usize) -> u64 {
+    fn count(&self, keys: Keys<'_>, limit: u32, budget: &mut Budget) -> u64 {
         if let Keys::One(_) = keys {
             return 0;
         }
-        let count = self.entries.count(keys, (*keys_left).min(limit as usize));
-        *keys_left -= count;
+        let count = self.entries.count(keys, budget.keys_left.min(limit as usize));
+        budget.keys_left -= count;
         count as u64
     }
 }

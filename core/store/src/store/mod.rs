@@ -322,8 +322,7 @@ impl Service for Store {
     }
 
     fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = &[u8]>) -> Span {
-        let time_of = |request| self.operations_time(List::new(request), &mut { self.work_limits.request_keys }).0;
-        let times = requests.map(time_of);
+        let times = requests.map(|request| self.request_time(request).0);
         Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 

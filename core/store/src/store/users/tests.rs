@@ -446,3 +446,13 @@ fn a_full_store_looks_at_no_key_for_a_caller_without_the_right() {
     let is_refused = |caller: Caller| it.store.check_quota(caller.borrowed(), &put).is_err();
     assert_eq!([user("root"), user("ada"), Caller::ANONYMOUS].map(is_refused), [true, false, false]);
 }
+
+#[test]
+fn the_estimate_of_a_request_visits_no_more_keys_than_its_execution_may() {
+    let mut it = Harness::new();
+    (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
+    it.store.work_limits.request_keys = 100;
+    let delete_all = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
+    let time = |count| it.store.request_time(&encode_list(&[Operation::AllowLarge, delete_all].repeat(count)));
+    assert_eq!(time(1000), time(5));
+}
