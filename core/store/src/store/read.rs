@@ -25,6 +25,9 @@ pub(super) enum Pagination {
     Forbidden,
 }
 
+/// Each of these many bytes that a sort compares counts as one more visited key.
+const SORTED_BYTES_PER_VISIT: usize = 1024;
+
 impl Store {
     /// Evaluates a request that only reads.
     pub(super) fn read_all(
@@ -194,7 +197,14 @@ impl Store {
     ) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, view) {
-            writer.visit()?;
+            let compared_bytes = match (range.order.by, entry) {
+                // Older programs count keys only, and none of them is in a cluster with authentication.
+                _ if !self.users.status.is_enabled => 0,
+                (SortBy::Value, Some(entry)) => entry.value.len(),
+                (SortBy::Key, _) => key.as_slice().len(),
+                _ => 0,
+            };
+            (0..=compared_bytes / SORTED_BYTES_PER_VISIT).try_for_each(|_| writer.visit())?;
             entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         // The sort is stable, so ties stay in the order of their keys in both directions.

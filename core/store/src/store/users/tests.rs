@@ -456,3 +456,16 @@ fn the_estimate_of_a_request_visits_no_more_keys_than_its_execution_may() {
     let time = |count| it.store.request_time(&encode_list(&[Operation::AllowLarge, delete_all].repeat(count)));
     assert_eq!(time(1000), time(5));
 }
+
+#[test]
+fn sorting_long_values_counts_against_the_keys_of_a_request() {
+    let mut it = Harness::new();
+    it.permit("ada", b"a", b"z", Allow::ReadWrite);
+    assert_eq!(it.failure(&[Operation::put(b"a", &[0; 50 << 10]), Operation::put(b"b", &[0; 50 << 10])]), None);
+    it.store.work_limits.request_keys = 100;
+    let failure = [SortBy::Version, SortBy::Value].map(|by| {
+        let (keys, order) = (Keys::Between(b"a", b"z"), Order { by, descending: false });
+        it.failure(&[Operation::Range(Range { order, part: Part::Keys, ..Range::new(keys) })])
+    });
+    assert_eq!(failure, [None, Some(ExecutionError::TooLarge)]);
+}
