@@ -21,6 +21,9 @@ struct Interval<W> {
     last_ending: usize,
     /// The number of the last search that found this interval.
     last_found_by: u64,
+    /// The number of the last search that found an interval in this subtree, and what `last_ending` is among the
+    /// intervals that this search has not found.
+    last_ending_unfound: (u64, Option<usize>),
 }
 
 impl<W: Copy> Interval<W> {
@@ -28,11 +31,13 @@ impl<W: Copy> Interval<W> {
         self.keys.end.as_deref().is_none_or(|end| key < end)
     }
 
-    fn visit_if_new_match(&mut self, search_number: u64, key: &[u8], visit: &mut impl FnMut(W)) {
-        if self.last_found_by < search_number && *self.keys.first <= *key && self.ends_after(key) {
+    fn visit_if_new_match(&mut self, search_number: u64, key: &[u8], visit: &mut impl FnMut(W)) -> bool {
+        let is_new_match = self.last_found_by < search_number && *self.keys.first <= *key && self.ends_after(key);
+        if is_new_match {
             self.last_found_by = search_number;
             self.watchers.iter().for_each(|watcher| visit(*watcher));
         }
+        is_new_match
     }
 }
 
@@ -64,7 +69,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
         } else if let Some(interval) = self.recent.iter_mut().find(|interval| interval.keys == keys) {
             interval.watchers.insert(watcher);
         } else {
-            self.recent.push(Interval { keys, watchers: [watcher].into(), last_ending: 0, last_found_by: 0 });
+            let (watchers, last_ending_unfound) = ([watcher].into(), (0, None));
+            self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
             // While `recent` is no longer than the square root of the index size, both searching it and rebuilding stay
             // cheap.
             if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
@@ -124,19 +130,30 @@ impl<W: Ord + Copy> KeyIndex<W> {
         let middle = begin.midpoint(end);
         let candidates =
             [Some(middle), self.compute_last_ending(begin, middle), self.compute_last_ending(middle + 1, end)];
-        let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
-        let last_ending = candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
-            (Some(one), Some(other)) => one.cmp(other),
-            (one, other) => one.is_none().cmp(&other.is_none()),
-        });
-        let last_ending = last_ending.expect("the middle is always a candidate");
+        let last_ending = self.last_ending_of(candidates).expect("the middle is always a candidate");
         self.sorted[middle].last_ending = last_ending;
         Some(last_ending)
+    }
+
+    fn last_ending_of(&self, candidates: [Option<usize>; 3]) -> Option<usize> {
+        let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
+        candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
+            (Some(one), Some(other)) => one.cmp(other),
+            (one, other) => one.is_none().cmp(&other.is_none()),
+        })
+    }
+
+    /// Of the intervals in `sorted[begin..end]` that the current search has not found, the one that ends last.
+    fn last_ending_unfound(&self, begin: usize, end: usize) -> Option<usize> {
+        let root = self.sorted[..end].get(begin.midpoint(end))?;
+        let (search_number, unfound) = root.last_ending_unfound;
+        if search_number == self.search_count { unfound } else { Some(root.last_ending) }
     }
 }
 
 /// A search that reports each interval only once. Many keys may change at one revision, and many watchers may share an
-/// interval, so reporting every pair of key and watcher could exhaust memory.
+/// interval, so reporting every pair of key and watcher could exhaust memory. It does not visit an interval again
+/// either, so its time does not grow with the product of keys and intervals.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
 }
@@ -146,24 +163,29 @@ impl<W: Ord + Copy> Search<'_, W> {
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
         let search_number = self.index.search_count;
-        self.index.recent.iter_mut().for_each(|interval| interval.visit_if_new_match(search_number, key, visit));
+        self.index.recent.iter_mut().for_each(|interval| _ = interval.visit_if_new_match(search_number, key, visit));
     }
 
-    fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) {
-        if begin == end {
-            return;
+    /// Returns whether it has found an interval.
+    fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) -> bool {
+        if !self.index.last_ending_unfound(begin, end).is_some_and(|last| self.index.sorted[last].ends_after(key)) {
+            return false;
         }
-        let middle = begin.midpoint(end);
-        if !self.index.sorted[self.index.sorted[middle].last_ending].ends_after(key) {
-            return;
-        }
-        self.find_in(begin, middle, key, visit);
-        let search_number = self.index.search_count;
+        let (middle, search_number) = (begin.midpoint(end), self.index.search_count);
+        let mut has_found = self.find_in(begin, middle, key, visit);
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
-            root.visit_if_new_match(search_number, key, visit);
-            self.find_in(middle + 1, end, key, visit);
+            has_found |= root.visit_if_new_match(search_number, key, visit);
+            has_found |= self.find_in(middle + 1, end, key, visit);
         }
+        if has_found {
+            let index = &mut *self.index;
+            let root = Some(middle).filter(|_| index.sorted[middle].last_found_by < search_number);
+            let candidates =
+                [root, index.last_ending_unfound(begin, middle), index.last_ending_unfound(middle + 1, end)];
+            index.sorted[middle].last_ending_unfound = (search_number, index.last_ending_of(candidates));
+        }
+        has_found
     }
 }
 
@@ -175,6 +197,17 @@ mod tests {
         ChaCha8Rng,
         rand_core::{RngCore, SeedableRng},
     };
+
+    #[test]
+    fn a_search_skips_the_intervals_that_it_has_found() {
+        let mut index = KeyIndex::default();
+        (0..200).for_each(|first| {
+            index.insert(KeyRange { first: vec![first], end: (first % 2 == 0).then(|| vec![201]) }, first)
+        });
+        index.rebuild();
+        index.search().find(&[255], &mut drop);
+        assert!(!index.sorted[index.last_ending_unfound(0, 200).unwrap()].ends_after(&[201]));
+    }
 
     #[test]
     fn search_finds_exactly_the_matching_intervals() {
@@ -196,14 +229,17 @@ mod tests {
                 let (keys, watcher) = model.swap_remove(usize::from(draw(250)) % model.len());
                 index.remove(&keys, watcher);
             }
-            let key = [draw(82)];
+            let wanted = [[draw(82)], [draw(82)], [draw(82)]];
             let mut found = Vec::new();
             let mut search = index.search();
-            search.find(&key, &mut |watcher| found.push(watcher));
-            search.find(&key, &mut |watcher| panic!("watcher {watcher} is found twice"));
+            wanted.iter().for_each(|key| search.find(key, &mut |watcher| found.push(watcher)));
+            search.find(&wanted[0], &mut |watcher| panic!("watcher {watcher} is found twice"));
             found.sort_unstable();
-            let contains_key =
-                |keys: &KeyRange| keys.first[..] <= key[..] && keys.end.as_ref().is_none_or(|end| key[..] < end[..]);
+            let contains_key = |keys: &KeyRange| {
+                wanted
+                    .iter()
+                    .any(|key| keys.first[..] <= key[..] && keys.end.as_ref().is_none_or(|end| key[..] < end[..]))
+            };
             let mut expected: Vec<u32> =
                 model.iter().filter(|(keys, _)| contains_key(keys)).map(|(_, watcher)| *watcher).collect();
             expected.sort_unstable();
