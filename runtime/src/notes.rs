@@ -131,9 +131,9 @@ impl NoteLog {
         if log_if_verbose(note) {
             return;
         }
-        if let Note::Audit { index, caller, what } = note {
-            // Only a user with the right can cause these, and none may be left out.
-            return tracing::info!(target: "audit", %caller, %what, %index, "changed");
+        if let Note::Audit { .. } | Note::Admin { .. } = note {
+            // Only a caller with the right can cause these, and none may be left out.
+            return log(note, is_voter);
         }
         let link_peer = match note {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
@@ -212,7 +212,10 @@ fn log(note: &Note, is_voter: bool) {
         Note::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
         Note::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
         Note::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
-        Note::Admin { caller, request } => tracing::info!(%caller, %request, "administration requested"),
+        Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
+        Note::Admin { caller, request } => {
+            tracing::info!(target: "audit", %caller, %request, "administration requested")
+        }
         Note::Denied { caller, denial } => tracing::warn!(target: "audit", %caller, ?denial, "refused"),
         Note::Whole => tracing::info!("all lost records are repaired"),
         Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
