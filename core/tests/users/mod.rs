@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Change, Configuration, ConfigurationDraft, DiskNonce, NodeId, NodeStep, Note, Options, Output, Participant,
+    Caller, Change, Configuration, ConfigurationDraft, Index, NodeId, NodeStep, Note, Options, Output, Participant,
     RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Denial, UserLimits},
@@ -183,7 +183,7 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
     let requests = [
         Body::Read { mode: ReadMode::Stale, payload: encode(&[Operation::get(b"k")]).unwrap() },
         Body::Watch { from: Revision(1), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() },
-        Admin::Snapshot { above: None }.into(),
+        Admin::Snapshot { above: Index::ZERO }.into(),
     ];
     for refusal in [Refusal::NotReady, Refusal::Denied(Denial::Forbidden)] {
         world.cluster.run_for(Span::secs(3));
@@ -192,4 +192,17 @@ fn a_new_disk_serves_no_data_until_it_knows_the_users() {
             .for_each(|body| assert_eq!(world.ask(new, "eve", body.clone()), Err(refusal.clone()), "{body:?}"));
         world.cluster.cuts.clear();
     }
+}
+
+#[test]
+fn one_user_cannot_take_all_sessions() {
+    let mut world = World::new();
+    world.cluster.options.limits.sessions = 20;
+    (0..3).for_each(|id| world.cluster.stop(NodeId(id)));
+    world.cluster.start_all();
+    assert!(world.cluster.elect(N0));
+    // Root has six sessions already.
+    let opened = (0..).take_while(|_| world.ask(N0, "ada", Body::Register).is_ok()).count();
+    assert_eq!(opened, 7);
+    world.manage(N0, AuthRequest::DeleteUser { name: "ada" });
 }

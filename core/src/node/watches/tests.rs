@@ -403,3 +403,19 @@ fn compaction_triggers_progress_notification() {
     world.service.oldest = world.service.revision;
     assert_eq!(count_responses(&mut world, 30), 1, "after a reconnect, the old revision would be compacted");
 }
+
+#[test]
+fn a_user_who_fills_the_memory_for_watches_neither_refuses_nor_delays_another() {
+    let mut world = World { watches: Watches::new(WATCH_OVERHEAD_BYTES * 1000), ..World::new(1) };
+    let mut add = |user, tag| {
+        let caller = Caller::ANONYMOUS.with_user(user).unwrap();
+        world.watches.add(&world.service, (ConnectionId(0), tag), caller, &ALL_KEYS, Revision(2), 1)
+    };
+    assert!((1..).take_while(|tag| add("eve", *tag).is_ok()).count() > 900);
+    assert_eq!(add("ada", 0), Ok(()));
+    let mut out = Vec::new();
+    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+    let is_for_ada =
+        |output: &Output| matches!(output, Output::Reply { response: ClientResponse::Events { tag: 0, .. }, .. });
+    assert!(out[..40].iter().any(is_for_ada));
+}

@@ -314,3 +314,26 @@ fn learner_serves_only_serializable_reads() {
     assert_eq!(read(false), failure(Code::Unavailable, "etcdserver: rpc not supported for learner"));
     assert!(world.call::<StatusResponse>("/etcdserverpb.Maintenance/Status", &StatusRequest {}).unwrap().is_learner);
 }
+
+#[test]
+fn floods_of_resets_and_of_continuation_frames_close_the_connection() {
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    // POST, http, the path `/`, and the authority `h`.
+    let headers = b"\x83\x86\x84\x01\x01h";
+    let open_and_reset = |stream| [frame(1, 4, stream, headers), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
+    let resets = |count: u32| (0..count).flat_map(|number| open_and_reset(2 * number + 1)).collect::<Vec<u8>>();
+    let continuations = |count| [frame(1, 0, 1, headers), frame(9, 0, 1, b"\0\x01a\x01b").repeat(count)].concat();
+    for (frames, closed) in [(resets(10), 0), (resets(10_000), 1), (continuations(2), 0), (continuations(10_000), 1)] {
+        let mut world = World::new();
+        world.gateway.connect(ConnectionId(8));
+        world.gateway.receive(
+            ConnectionId(8),
+            &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..], &frames].concat(),
+        );
+        world.gateway.turn(world.now, world.member());
+        assert_eq!(world.gateway.take_closed().len(), closed, "{} bytes", frames.len());
+        assert_eq!(world.put("a", "1"), 2);
+    }
+}

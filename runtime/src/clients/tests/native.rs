@@ -292,3 +292,18 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
         assert!(lengths.eq((0..150).map(|tag| tag * 20)));
     }
 }
+
+#[test]
+fn one_host_cannot_take_all_connections() {
+    let mut fixture = Fixture::new(4);
+    let mut flood: Vec<TcpStream> = (0..4).map(|_| fixture.connect()).collect();
+    flood.iter_mut().for_each(|socket| _ = fixture.identify(socket));
+    let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
+    let mut other = TcpStream::connect(listener.address().unwrap()).unwrap();
+    let (pipe, _) = listener.accept(fixture.now).pop().unwrap();
+    let accepted = Accepted { pipe, address: ([10, 0, 0, 7], 1).into(), scope: Scope::Full };
+    fixture.clients.adopt(fixture.now, accepted, fixture.poll.registry(), &mut fixture.inputs);
+    assert!(matches!(fixture.inputs.pop_front(), Some(Input::ClientClosed { .. })));
+    fixture.identify(&mut other);
+    assert_eq!(flood.iter_mut().map(is_closed).filter(|is_closed| *is_closed).count(), 1);
+}
