@@ -95,6 +95,11 @@ impl Leases {
         self.leases.get(&lease).map(|lease| lease.keys.iter()).unwrap_or_default()
     }
 
+    /// The first key of a lease that is not before `from`.
+    pub fn first_key_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Key> {
+        self.leases.get(&lease)?.keys.range(Key::new(from)..).next()
+    }
+
     /// The number of keys of each lease that has expired by `log_time`, in the order of their ends.
     pub fn expired_sizes(&self, log_time: Time) -> impl Iterator<Item = usize> {
         self.by_expiry.iter().take_while(move |(end, _)| *end <= log_time).map(|(_, lease)| self.keys(*lease).len())

@@ -98,7 +98,7 @@ struct Check<'s> {
     name: &'s str,
     user: &'s User,
     roles: Vec<&'s Role>,
-    /// The leases without an owner whose keys are all writable. A request may name each of them many times.
+    /// The leases whose keys are all writable. A request may name each of them many times.
     checked_leases: BTreeSet<LeaseId>,
 }
 
@@ -131,7 +131,7 @@ impl<'s> Check<'s> {
                     && self.all(otherwise)
             }
             Operation::Refresh { leases } => leases.into_iter().all(|lease| lease.is_some_and(|it| self.uses(it))),
-            Operation::Revoke { lease } => self.uses(lease) && self.keys_of(lease).all(|key| self.writes(key)),
+            Operation::Revoke { lease } => self.uses(lease),
             Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.reads(key)),
             Operation::Leases { from: _ } => self.reads(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
@@ -175,14 +175,28 @@ impl<'s> Check<'s> {
         covers(self.roles.iter().map(|role| intervals(role)), keys)
     }
 
-    /// Whether the user may refresh or revoke a lease, or attach a key to it. A lease without an owner follows the rule
-    /// of etcd. One that does not exist has no keys, and the operation then fails by itself.
+    /// Whether the user may refresh or revoke a lease, or attach a key to it. As in etcd, that needs write on all its
+    /// keys, so nobody keeps a lock after losing the right to it. A lease that does not exist has no keys, and the
+    /// operation then fails by itself.
     fn uses(&mut self, lease: LeaseId) -> bool {
         match self.store.users.owners.get(&lease.0) {
-            Some(owner) => *owner == self.user.id,
+            Some(owner) if *owner != self.user.id => false,
             None if !self.store.leases.exists(lease) => true,
-            None => !self.checked_leases.insert(lease) || self.keys_of(lease).all(|key| self.writes(key)),
+            _ => !self.checked_leases.insert(lease) || self.writes_keys_of(lease),
         }
+    }
+
+    /// Looks at one key in each writable interval, so a lease with many keys costs no more than one with few.
+    fn writes_keys_of(&self, lease: LeaseId) -> bool {
+        let mut from: &[u8] = b"";
+        while let Some(key) = self.store.leases.first_key_from(lease, from) {
+            let Some(range) = self.roles.iter().find_map(|role| role.writable.around(key.as_slice())) else {
+                return false;
+            };
+            let Some(end) = &range.end else { break };
+            from = end;
+        }
+        true
     }
 
     fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = Keys<'s>> + use<'s> {

@@ -49,7 +49,7 @@ impl Intervals {
     }
 
     /// The interval that contains `key`.
-    fn around(&self, key: &[u8]) -> Option<&KeyRange> {
+    pub fn around(&self, key: &[u8]) -> Option<&KeyRange> {
         let range = self.0[..self.0.partition_point(|range| range.first[..] <= *key)].last()?;
         range.end.as_ref().is_none_or(|end| *key < end[..]).then_some(range)
     }

@@ -170,10 +170,10 @@ fn a_lease_belongs_to_its_user() {
         Operation::Revoke { lease: LEASE },
     ];
     let verdicts = |it: &Harness, name| uses.map(|operation| it.clone().may(name, operation));
-    assert!(it.may("ada", GRANT));
+    assert!(it.may("ada", GRANT) && it.may("ada", uses[0]));
     assert_eq!(["ada", "bob", "root"].map(|name| verdicts(&it, name)), [[true; 3], [false; 3], [true; 3]]);
     assert!(it.may("root", Operation::put_with_lease(b"z", b"", LEASE)));
-    assert_eq!(verdicts(&it, "ada"), [true, true, false]);
+    assert_eq!(verdicts(&it, "ada"), [false; 3], "its owner needs write on all its keys too");
     assert!(!it.may("ada", Operation::ShowLease { lease: LEASE, keys: true }));
 
     it.manage(AuthRequest::Disable).unwrap();
