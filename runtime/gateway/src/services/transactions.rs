@@ -173,8 +173,8 @@ fn encode_branch(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> 
         match operation.request.as_ref().expect("`check` refuses an empty operation") {
             // Outside of a transaction, etcd treats a negative revision as the current one. Inside, it does not.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
-                Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(Keys::One(&range.key)) })
-                    .encode(&mut out);
+                let keys = keys(&range.key, &range.range_end);
+                Operation::Range(Range { at: Range::NEGATIVE_REVISION, ..Range::new(keys) }).encode(&mut out);
             }
             Request::RequestRange(range) => ranges::encode_operations(range, strategy, &mut out),
             Request::RequestPut(put) => kv::put_operation(put).encode(&mut out),
