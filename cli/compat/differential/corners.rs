@@ -38,7 +38,7 @@ fn nested(success: Vec<RequestOp>) -> RequestOp {
     operation(Request::RequestTxn(txn(success)))
 }
 
-fn watch_all(start_revision: i64) -> WatchCreateRequest {
+pub fn watch_all(start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest { range_end: "\0".into(), start_revision, prev_kv: true, ..Default::default() }
 }
 

@@ -1,9 +1,12 @@
 //! Random requests. They use few keys, values and leases, so that they conflict. Edge values are frequent.
 
 use bytes::Bytes;
-use iosdb_gateway::messages::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
-    compare::TargetUnion, request_op::Request,
+use iosdb_gateway::messages::{
+    authpb::Permission,
+    etcdserverpb::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+        compare::TargetUnion, request_op::Request,
+    },
 };
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -178,6 +181,26 @@ impl Generator {
             (0..length).map(|_| RequestOp { request: request() }).collect()
         };
         TxnRequest { compare, success: branch(self), failure: branch(self) }
+    }
+
+    /// A transaction with one compare or one operation, in any branch at any depth. That part decides its verdict.
+    pub fn transaction_with_one_part(&mut self) -> TxnRequest {
+        let request = match self.below(6) {
+            0 => return TxnRequest { compare: vec![self.compare()], ..Default::default() },
+            1 => Request::RequestRange(self.range()),
+            2 => Request::RequestPut(self.put()),
+            3 => Request::RequestDeleteRange(self.delete()),
+            _ => Request::RequestTxn(self.transaction_with_one_part()),
+        };
+        let mut transaction = TxnRequest::default();
+        if self.one_in(2) { &mut transaction.success } else { &mut transaction.failure }.push(operation(request));
+        transaction
+    }
+
+    /// Its end has any spelling, and may be before its key.
+    pub fn permission(&mut self) -> Permission {
+        let key = if self.one_in(4) { self.pick(&KEYS[..3]).into() } else { self.key() };
+        Permission { perm_type: self.pick(&[0, 1, 2, 2]), key, range_end: self.range_end() }
     }
 
     pub fn watch(&mut self) -> WatchCreateRequest {

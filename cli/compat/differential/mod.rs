@@ -6,6 +6,7 @@
 mod corners;
 mod generator;
 mod server;
+mod users;
 mod watches;
 
 use crate::{
@@ -18,11 +19,12 @@ use iosdb_gateway::{
     client::CallError,
     messages::{
         etcdserverpb::{
-            CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
-            LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-            LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
-            PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
-            range_request::SortTarget, request_op::Request, response_op::Response,
+            AuthEnableResponse, AuthRoleGetResponse, AuthUserGetResponse, CompactionRequest, CompactionResponse,
+            DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+            LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+            LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+            ResponseHeader, TxnRequest, TxnResponse, range_request::SortTarget, request_op::Request,
+            response_op::Response,
         },
         mvccpb::KeyValue,
     },
@@ -33,9 +35,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
 };
+use users::Users;
 use watches::Stream;
 
 const ETCD_PAGE: &str = include_str!("../../../docs/etcd.md");
+const ANSWERS: &str = "## Differences in single answers";
 const RANGE: &str = "KV/Range";
 const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
@@ -46,6 +50,7 @@ struct Comparison {
     servers: [Server; 2],
     streams: [Stream; 2],
     generator: Generator,
+    users: Users,
     /// The ids of the open watches. Watch 0 is never cancelled, and sees every change.
     watches: BTreeSet<i64>,
     /// The highest start revision of a watch so far.
@@ -73,6 +78,7 @@ macro_rules! impl_has_header {
 
 impl_has_header!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
 impl_has_header!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
+impl_has_header!(AuthEnableResponse, AuthRoleGetResponse, AuthUserGetResponse);
 
 /// Replaces the cluster id, member id and term with 1 unless they are 0, so that the two servers can be compared.
 fn normalize_identity(header: &mut Option<ResponseHeader>) {
@@ -86,6 +92,28 @@ fn all_keys() -> RangeRequest {
 }
 
 impl Comparison {
+    /// Starts both servers. They end when the second value is dropped.
+    fn start(seed: u64) -> (Self, (Etcd, Cluster)) {
+        require_etcd_3_5();
+        let cluster = Cluster::start(1, "");
+        let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
+        cluster.leader();
+        let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
+        let comparison = Self {
+            streams: servers.each_mut().map(Stream::open),
+            servers,
+            generator: Generator::new(seed),
+            users: Users::default(),
+            watches: BTreeSet::new(),
+            start_revision_max: 0,
+            differences: BTreeMap::new(),
+            calls: 0,
+            failed_calls: 0,
+            events: 0,
+        };
+        (comparison, (etcd, cluster))
+    }
+
     fn record_difference(&mut self, name: &'static str) {
         *self.differences.entry(name).or_default() += 1;
     }
@@ -110,6 +138,7 @@ impl Comparison {
         requests: &[impl Message],
     ) -> [Result<Vec<R>, CallError>; 2] {
         let mut results = self.servers.each_mut().map(|server| server.call::<R>(method, requests));
+        self.settle_verdicts(method, requests, &mut results);
         for response in results.iter_mut().flatten().flatten() {
             normalize_identity(response.header());
             self.generator.revision = self.generator.revision.max(response.header().unwrap().revision);
@@ -244,14 +273,15 @@ impl Comparison {
     }
 
     fn compare_leases(&mut self) -> Vec<i64> {
-        let [ios, mut etcd] =
-            self.call::<LeaseLeasesResponse>("Lease/LeaseLeases", &LeaseLeasesRequest {}).map(Result::unwrap);
-        if ios != etcd {
+        let [ios, mut etcd] = self.call::<LeaseLeasesResponse>("Lease/LeaseLeases", &LeaseLeasesRequest {});
+        if ios != etcd
+            && let Ok(etcd) = &mut etcd
+        {
             self.record_difference("order of leases and their keys");
             etcd.leases.sort_by_key(|lease| lease.id.cast_unsigned());
         }
         self.assert_same(&"all leases", &ios, &etcd);
-        etcd.leases.iter().map(|lease| lease.id).collect()
+        etcd.unwrap_or_default().leases.iter().map(|lease| lease.id).collect()
     }
 
     /// Compares all events so far, all keys at the current and at the oldest revision, and all leases.
@@ -263,9 +293,21 @@ impl Comparison {
     }
 
     fn random_request(&mut self) {
+        match self.generator.below(100) {
+            0..86 => self.random_key_request(),
+            86..93 => self.random_lease_request(),
+            93 => {
+                self.barrier();
+                let revision = self.generator.revision();
+                self.compact(revision);
+            }
+            _ => self.random_watch_request(),
+        }
+    }
+
+    fn random_key_request(&mut self) {
         let random = &mut self.generator;
-        let (kind, id) = (random.below(100), if random.one_in(20) { 0 } else { random.lease() });
-        match kind {
+        match random.below(86) {
             0..27 => {
                 let put = random.put();
                 self.put(&put);
@@ -278,30 +320,32 @@ impl Comparison {
                 let delete = random.delete();
                 self.delete(&delete);
             }
-            51..86 => {
+            _ => {
                 let transaction = random.transaction();
                 self.transaction(&transaction);
             }
-            86..89 => {
+        }
+    }
+
+    fn random_lease_request(&mut self) {
+        let random = &mut self.generator;
+        let id = if random.one_in(20) { 0 } else { random.lease() };
+        match random.below(7) {
+            0..3 => {
                 let request = LeaseGrantRequest { id: random.lease(), ttl: 100_000 * (1 + random.below(3)) };
                 self.call_expecting_equal::<LeaseGrantResponse>(GRANT, &request);
             }
-            89 => _ = self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
-            90 | 91 => {
+            3 => _ = self.call_expecting_equal::<LeaseRevokeResponse>("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
+            4 | 5 => {
                 let keys = random.one_in(2);
                 self.time_to_live(&LeaseTimeToLiveRequest { id, keys });
             }
-            92 => {
+            _ => {
                 let requests = [id, random.lease(), random.lease()].map(|id| LeaseKeepAliveRequest { id });
-                let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", &requests);
+                let requests = &requests[..=random.below(3) as usize];
+                let [ios, etcd] = self.call_with_many::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", requests);
                 self.assert_same(&requests, &ios, &etcd);
             }
-            93 => {
-                self.barrier();
-                let revision = self.generator.revision();
-                self.compact(revision);
-            }
-            _ => self.random_watch_request(),
         }
     }
 
@@ -328,32 +372,22 @@ fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// The first column of the table of differences.
-fn listed_differences() -> BTreeSet<&'static str> {
-    let (_, section) = ETCD_PAGE.split_once("## Differences in single answers").expect("the page has the list");
+/// The first column of the table of differences below `heading`.
+fn listed_differences(heading: &str) -> BTreeSet<&'static str> {
+    let (_, section) = ETCD_PAGE.split_once(heading).expect("the page has the list");
     let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
     rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
 }
 
+fn assert_listed(observed: BTreeMap<&'static str, usize>, heading: &str) {
+    let observed: BTreeSet<_> = observed.into_keys().collect();
+    assert_eq!(observed, listed_differences(heading), "left: observed differences, right: documented ones");
+}
+
 #[test]
 fn ios_and_etcd_differ_only_in_the_listed_ways() {
-    require_etcd_3_5();
     let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 2000), env_number("IOS_DIFFERENTIAL_SEED", 1));
-    let cluster = Cluster::start(1, "");
-    let etcd = Etcd::start(unique_loopback_address(), cluster.root.path());
-    cluster.leader();
-    let mut servers = [cluster.etcd_address(0), etcd.address.parse().unwrap()].map(Server::connect);
-    let mut comparison = Comparison {
-        streams: servers.each_mut().map(Stream::open),
-        servers,
-        generator: Generator::new(seed),
-        watches: BTreeSet::new(),
-        start_revision_max: 0,
-        differences: BTreeMap::new(),
-        calls: 0,
-        failed_calls: 0,
-        events: 0,
-    };
+    let (mut comparison, _servers) = Comparison::start(seed);
     let idle = comparison.begin_idle_streams();
     comparison.check_first_compaction();
     comparison.check_errors_and_ties();
@@ -372,9 +406,5 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     println!(
         "seed {seed}: {calls} calls, {failed_calls} of them failed, {events} events; differences: {differences:#?}"
     );
-    assert_eq!(
-        differences.into_keys().collect::<BTreeSet<_>>(),
-        listed_differences(),
-        "left: observed differences, right: documented ones"
-    );
+    assert_listed(differences, ANSWERS);
 }

@@ -14,6 +14,8 @@ pub struct Server {
     socket: TcpStream,
     client: Client,
     buffer: Vec<u8>,
+    /// The token that new calls carry.
+    pub token: Option<String>,
 }
 
 impl Server {
@@ -21,12 +23,13 @@ impl Server {
         let socket = connect(address);
         socket.set_nodelay(true).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
-        Self { socket, client: Client::new(&format!("http://{address}")), buffer: vec![0; 1 << 16] }
+        Self { socket, client: Client::new(&format!("http://{address}")), buffer: vec![0; 1 << 16], token: None }
     }
 
     pub fn open(&mut self, method: &str) -> ClientCall {
         loop {
-            match self.client.open(&format!("/etcdserverpb.{method}"), &[]).unwrap() {
+            let header = self.token.as_deref().map(|token| ("token", token));
+            match self.client.open(&format!("/etcdserverpb.{method}"), header.as_slice()).unwrap() {
                 Some(call) => return call,
                 None => self.exchange(),
             }

@@ -103,13 +103,15 @@ impl Stream {
 }
 
 impl Comparison {
-    /// Compares the next response that creates or cancels a watch.
+    /// One server's next response that creates or cancels a watch.
+    pub fn next_control(&mut self, side: usize, request: &RequestUnion) -> WatchResponse {
+        let what = format!("the answer of server {side} to {request:?}");
+        self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());
+        self.streams[side].control_responses.pop_front().unwrap()
+    }
+
     fn compare_control(&mut self, request: &RequestUnion) -> WatchResponse {
-        let [ios, etcd] = [0, 1].map(|side| {
-            let what = format!("the answer of server {side} to {request:?}");
-            self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.control_responses.is_empty());
-            self.streams[side].control_responses.pop_front().unwrap()
-        });
+        let [ios, etcd] = [0, 1].map(|side| self.next_control(side, request));
         self.assert_same(request, &ios, &etcd);
         etcd
     }

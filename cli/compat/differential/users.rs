@@ -1,0 +1,322 @@
+//! The same comparison with authentication: users make the requests, and their roles change at random.
+//!
+//! If only one server denies a request, the test must know the reason. Then `root` repeats the request there, so that
+//! the states stay equal, and all later answers can be compared too.
+
+use super::{
+    Comparison, GRANT, HasHeader, PUT, RANGE, TXN, assert_listed, corners::watch_all, env_number, generator::operation,
+    server::Server, watches::Stream,
+};
+use iosdb_gateway::{
+    Code,
+    client::CallError,
+    messages::{
+        authpb::Permission,
+        etcdserverpb::{self as pb, WatchCreateRequest, request_op::Request, watch_request::RequestUnion},
+    },
+};
+use prost::Message;
+use std::{collections::BTreeMap, mem};
+
+const USERS: [&str; 4] = ["root", "ada", "bob", "eve"];
+const ROOT: usize = 0;
+const ROLES: [&str; 4] = ["one", "two", "three", "four"];
+const EMPTY_INTERVAL: &str = "an empty interval";
+const DELETE: &str = "KV/DeleteRange";
+const KEEP_ALIVE: &str = "Lease/LeaseKeepAlive";
+const REVOKE: &str = "Lease/LeaseRevoke";
+
+/// What the test knows about the users. A user is an index into [`USERS`].
+#[derive(Default)]
+pub struct Users {
+    /// The user who makes the calls.
+    current: usize,
+    /// The token of each user at both servers.
+    tokens: Vec<[String; 2]>,
+    /// The user who has granted each lease.
+    owners: BTreeMap<i64, usize>,
+    /// For each method, how many calls of users other than `root` Ios has allowed, and how many it has denied.
+    verdicts: BTreeMap<String, [usize; 2]>,
+}
+
+fn is_denied<R>(result: &Result<R, CallError>) -> bool {
+    result.as_ref().is_err_and(|error| error.code == Code::PermissionDenied)
+}
+
+fn decode<Q: Message + Default>(request: &impl Message) -> Q {
+    Q::decode(&request.encode_to_vec()[..]).unwrap()
+}
+
+/// The leases that a request refreshes, revokes or attaches a key to, in any branch.
+fn used_leases(method: &str, request: &impl Message) -> Vec<i64> {
+    let of_operation = |operation: &pb::RequestOp| match &operation.request {
+        Some(Request::RequestPut(put)) => vec![put.lease],
+        Some(Request::RequestTxn(nested)) => used_leases(TXN, nested),
+        _ => Vec::new(),
+    };
+    match method {
+        PUT => vec![decode::<pb::PutRequest>(request).lease],
+        TXN => {
+            let pb::TxnRequest { success, failure, .. } = decode(request);
+            success.iter().chain(&failure).flat_map(of_operation).collect()
+        }
+        REVOKE | KEEP_ALIVE => vec![decode::<pb::LeaseRevokeRequest>(request).id],
+        _ => Vec::new(),
+    }
+}
+
+fn is_empty(key: &[u8], end: &[u8]) -> bool {
+    !matches!(end, b"" | b"\0") && end <= key
+}
+
+/// Whether a request names an interval whose end is not after its first key, in any branch.
+fn has_empty_interval(method: &str, request: &impl Message) -> bool {
+    let in_operation = |operation: &pb::RequestOp| match &operation.request {
+        Some(Request::RequestRange(range)) => has_empty_interval(RANGE, range),
+        Some(Request::RequestDeleteRange(delete)) => has_empty_interval(DELETE, delete),
+        Some(Request::RequestTxn(nested)) => has_empty_interval(TXN, nested),
+        _ => false,
+    };
+    match method {
+        // Both messages have their keys in the same fields.
+        RANGE | DELETE => {
+            let pb::RangeRequest { key, range_end, .. } = decode(request);
+            is_empty(&key, &range_end)
+        }
+        TXN => {
+            let pb::TxnRequest { compare, success, failure } = decode(request);
+            compare.iter().any(|it| is_empty(&it.key, &it.range_end))
+                || success.iter().chain(&failure).any(in_operation)
+        }
+        _ => false,
+    }
+}
+
+impl Comparison {
+    fn act_as(&mut self, user: usize) {
+        self.users.current = user;
+        for (server, token) in self.servers.iter_mut().zip(&self.users.tokens[user]) {
+            server.token = Some(token.clone());
+        }
+    }
+
+    /// Counts the verdicts of a call. If they differ in a known way, `root` repeats the call where it was denied.
+    pub fn settle_verdicts<R: HasHeader>(
+        &mut self,
+        method: &str,
+        requests: &[impl Message],
+        results: &mut [Result<Vec<R>, CallError>; 2],
+    ) {
+        let (user, denied) = (self.users.current, results.each_ref().map(is_denied));
+        let leases = Vec::from_iter(requests.iter().flat_map(|request| used_leases(method, request)));
+        if user != ROOT {
+            self.users.verdicts.entry(method.to_owned()).or_default()[usize::from(denied[0])] += 1;
+            let is_foreign = |lease| self.users.owners.get(lease).is_some_and(|owner| *owner != user);
+            let uses_foreign = leases.iter().any(is_foreign);
+            assert!(!uses_foreign || results[0].is_err(), "{} has used the lease of another", USERS[user]);
+            let difference = match (denied, method) {
+                ([true, false], _) if uses_foreign => Some("the lease of another user"),
+                ([true, false], "Lease/LeaseLeases") => Some("the list of leases"),
+                ([false, true], _) if has_empty_interval(method, &requests[0]) => Some(EMPTY_INTERVAL),
+                // The caller compares the results, and reports any other difference.
+                _ => None,
+            };
+            if let Some(difference) = difference {
+                self.record_difference(difference);
+                self.act_as(ROOT);
+                let side = usize::from(denied[1]);
+                results[side] = self.servers[side].call(method, requests);
+                self.act_as(user);
+            }
+        }
+        match method {
+            GRANT if results[1].is_ok() => {
+                self.users.owners.insert(decode::<pb::LeaseGrantRequest>(&requests[0]).id, user);
+            }
+            REVOKE if results[1].is_ok() => _ = self.users.owners.remove(&leases[0]),
+            _ => {}
+        }
+    }
+
+    /// Calls a method of `Auth` whose answer has only a header.
+    fn manage(&mut self, method: &str, request: &(impl Message + std::fmt::Debug)) -> bool {
+        self.call_expecting_equal::<pb::AuthEnableResponse>(&format!("Auth/{method}"), request)
+    }
+
+    fn turn_on_authentication(&mut self) {
+        for name in USERS.map(str::to_owned) {
+            self.manage("UserAdd", &pb::AuthUserAddRequest { password: name.clone(), name, ..Default::default() });
+        }
+        for name in ROLES.map(str::to_owned) {
+            self.manage("RoleAdd", &pb::AuthRoleAddRequest { name });
+        }
+        self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() });
+        assert!(self.manage("AuthEnable", &pb::AuthEnableRequest {}));
+        for name in USERS {
+            let login = [pb::AuthenticateRequest { name: name.into(), password: name.into() }];
+            let log_in = |server: &mut Server| {
+                server.call::<pb::AuthenticateResponse>("Auth/Authenticate", &login).unwrap().remove(0).token
+            };
+            self.users.tokens.push(self.servers.each_mut().map(log_in));
+        }
+    }
+
+    /// The permissions of a role at both servers, sorted, because those with the same key have no particular order.
+    fn permissions(&mut self, role: &str) -> [Result<Vec<Permission>, CallError>; 2] {
+        let results =
+            self.call::<pb::AuthRoleGetResponse>("Auth/RoleGet", &pb::AuthRoleGetRequest { role: role.into() });
+        let sorted = |mut response: pb::AuthRoleGetResponse| {
+            response.perm.sort_by_key(|it| (it.key.clone(), it.range_end.clone(), it.perm_type));
+            response.perm
+        };
+        results.map(|result| result.map(sorted))
+    }
+
+    fn revoke_permission(&mut self, role: &str, Permission { key, range_end, .. }: Permission) {
+        let request = pb::AuthRoleRevokePermissionRequest { role: role.into(), key, range_end };
+        self.manage("RoleRevokePermission", &request);
+    }
+
+    fn grant_permission(&mut self, role: &str, permission: Permission) {
+        let grant = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(permission.clone()) };
+        if !self.manage("RoleGrantPermission", &grant) {
+            return;
+        }
+        let [ios, etcd] = self.permissions(role).map(Result::unwrap);
+        let has_same_keys = |it: &&Permission| (&it.key, &it.range_end) == (&permission.key, &permission.range_end);
+        if etcd.iter().filter(has_same_keys).count() == 1 {
+            return self.assert_same(&grant, &ios, &etcd);
+        }
+        self.record_difference("a second grant for the same keys");
+        self.revoke_permission(role, permission.clone());
+        self.grant_permission(role, permission);
+    }
+
+    /// A request about users or roles. It changes something only if `root` makes it.
+    fn random_management(&mut self) {
+        let (user, role) = (self.generator.pick(&USERS[1..]).to_owned(), self.generator.pick(&ROLES));
+        match self.generator.below(40) {
+            0..8 => _ = self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user, role: role.into() }),
+            8..13 => {
+                _ = self.manage("UserRevokeRole", &pb::AuthUserRevokeRoleRequest { name: user, role: role.into() })
+            }
+            13 => {
+                self.manage("RoleDelete", &pb::AuthRoleDeleteRequest { role: role.into() });
+                self.manage("RoleAdd", &pb::AuthRoleAddRequest { name: role.into() });
+            }
+            14..17 => {
+                let request = pb::AuthUserGetRequest { name: user };
+                self.call_expecting_equal::<pb::AuthUserGetResponse>("Auth/UserGet", &request);
+            }
+            _ => {
+                let [ios, etcd] = self.permissions(role);
+                self.assert_same(&role, &ios, &etcd);
+                let (granted, new) = (etcd.unwrap_or_default(), self.generator.permission());
+                // Roles keep about three permissions each.
+                match granted.get(self.generator.below(6) as usize) {
+                    Some(old) => self.revoke_permission(role, old.clone()),
+                    None if self.generator.one_in(20) => self.revoke_permission(role, new),
+                    None => self.grant_permission(role, new),
+                }
+            }
+        }
+    }
+
+    /// Creates and cancels a watch in the user's own streams.
+    fn random_watch_verdict(&mut self, streams: &mut [Stream; 2]) {
+        let create = WatchCreateRequest { start_revision: 1 << 40, watch_id: 1, ..self.generator.watch() };
+        let request = RequestUnion::CreateRequest(create.clone());
+        let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 1 });
+        mem::swap(&mut self.streams, streams);
+        let [ios, etcd] = [0, 1].map(|side| {
+            self.streams[side].send(&request);
+            let response = self.next_control(side, &request);
+            if !response.canceled {
+                self.streams[side].send(&cancel);
+                self.next_control(side, &cancel);
+            }
+            response
+        });
+        mem::swap(&mut self.streams, streams);
+        let key = create.key.clone().max("\0".into());
+        let range = [pb::RangeRequest { key, range_end: create.range_end.clone(), ..Default::default() }];
+        let is_unreadable = is_denied(&self.servers[1].call::<pb::RangeResponse>(RANGE, &range));
+        let is_denied = ios.cancel_reason.contains("permission denied");
+        assert!(is_unreadable || !is_denied, "the user may read the keys of {create:?}");
+        assert!(!is_unreadable || ios.canceled, "the user may not read the keys of {create:?}");
+        if is_denied && !etcd.canceled && create.range_end == "\0" {
+            self.record_difference("a watch without an end");
+        } else if ios != etcd && !is_denied && is_unreadable && is_empty(&create.key, &create.range_end) {
+            self.record_difference(EMPTY_INTERVAL);
+        } else {
+            self.assert_same(&create, &ios, &etcd);
+        }
+        self.users.verdicts.entry("Watch/Watch".to_owned()).or_default()[usize::from(is_denied)] += 1;
+    }
+
+    fn random_request_of_user(&mut self, streams: &mut [Stream; 2]) {
+        match self.generator.below(100) {
+            0..8 => self.random_watch_verdict(streams),
+            8..28 => {
+                let transaction = self.generator.transaction_with_one_part();
+                self.transaction(&transaction);
+            }
+            28..44 => self.random_lease_request(),
+            44 => _ = self.compare_leases(),
+            45 => self.compact(1),
+            46 | 47 => self.random_management(),
+            _ => self.random_key_request(),
+        }
+    }
+
+    /// Covers the cases that random requests reach too rarely for a short run.
+    fn check_rare_cases(&mut self) {
+        let permission = |end: &'static str| Permission { perm_type: 2, key: "a".into(), range_end: end.into() };
+        ["b", "c", "b", "c"].into_iter().for_each(|end| self.grant_permission("one", permission(end)));
+        self.manage("UserGrantRole", &pb::AuthUserGrantRoleRequest { user: "ada".into(), role: "one".into() });
+        self.act_as(1);
+        self.call_expecting_equal::<pb::LeaseGrantResponse>(GRANT, &pb::LeaseGrantRequest { id: 1, ttl: 100_000 });
+        self.compare_leases();
+        let range = pb::RangeRequest { key: "a".into(), range_end: "e".into(), revision: -2, ..Default::default() };
+        self.transaction(&pb::TxnRequest {
+            failure: vec![operation(Request::RequestRange(range))],
+            ..Default::default()
+        });
+    }
+}
+
+#[test]
+fn the_verdicts_of_ios_and_etcd_differ_only_in_the_listed_ways() {
+    let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 1000), env_number("IOS_DIFFERENTIAL_SEED", 1));
+    let (mut comparison, _servers) = Comparison::start(seed);
+    comparison.turn_on_authentication();
+    let mut streams = [ROOT, 1, 2, 3].map(|user| {
+        comparison.act_as(user);
+        comparison.servers.each_mut().map(Stream::open)
+    });
+    mem::swap(&mut comparison.streams, &mut streams[ROOT]);
+    comparison.act_as(ROOT);
+    comparison.create_watch(&watch_all(0));
+    comparison.check_rare_cases();
+    for number in 1..=requests {
+        comparison.act_as(ROOT);
+        match comparison.generator.below(40) {
+            _ if number % 100 == 0 => comparison.compare_whole_state(),
+            0..10 => comparison.random_management(),
+            10 => comparison.random_key_request(),
+            _ => {}
+        }
+        let user = 1 + comparison.generator.below(3) as usize;
+        comparison.act_as(user);
+        comparison.random_request_of_user(&mut streams[user]);
+    }
+    let Comparison { users: Users { verdicts, .. }, mut differences, .. } = comparison;
+    println!("seed {seed}: allowed and denied: {verdicts:?}; differences: {differences:#?}");
+    for method in [RANGE, PUT, DELETE, TXN, "Watch/Watch", KEEP_ALIVE, REVOKE] {
+        let [allowed, denied] = verdicts[method];
+        assert!(10 * allowed.min(denied) > allowed + denied, "{method} has nearly always the same verdict");
+    }
+    let about_answers = super::listed_differences(super::ANSWERS);
+    differences.retain(|name, _| !about_answers.contains(name));
+    assert_listed(differences, "## Differences in verdicts");
+}
