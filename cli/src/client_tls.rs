@@ -5,10 +5,7 @@
 
 use crate::exit::{CommandError, Exit};
 use clap::Args;
-use iosdb_client::{
-    Tls,
-    driver::{TLS_FAILED, Target},
-};
+use iosdb_client::{Tls, driver::Target};
 use iosdb_core::message::check_address;
 use iosdb_net::names::Address;
 use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
@@ -83,12 +80,4 @@ pub fn tls() -> Option<Tls> {
 /// The member at this client address, reached with the certificates of this process.
 pub fn at(address: impl Into<Address>) -> Target {
     Target { address: address.into(), tls: tls() }
-}
-
-/// Appends [`ADVICE`] to the message of a command that has failed because of TLS.
-pub fn with_advice(mut error: CommandError) -> CommandError {
-    if error.message.contains(TLS_FAILED) {
-        error.message += &format!("\n{ADVICE}");
-    }
-    error
 }

@@ -1,13 +1,14 @@
 //! Finds and connects to the cluster given on the command line.
 
 use crate::{
-    client_tls::{at, tls},
+    client_tls::{self, at, tls},
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
     exit::{CommandError, Exit},
+    login,
     options::Global,
 };
 use bytes::Bytes;
-use iosdb_client::driver::{Driver, TLS_FAILED, WRONG_PORT, ask};
+use iosdb_client::driver::{Driver, PASSWORD_NEEDS_TLS, TLS_FAILED, WRONG_PORT, ask};
 use iosdb_core::{
     Revision, Span,
     client::{ClientOptions, ExecutionMode, OperationId, Outcome},
@@ -86,9 +87,23 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
-/// Whether the error of a connection shows the wrong kind of port, or a failure of TLS. Retries help with neither.
+/// Whether the error of a connection shows the wrong kind of port, or a problem with TLS. Retries help with neither.
 pub fn is_permanent(error: &str) -> bool {
-    error.starts_with(WRONG_PORT) || error.starts_with(TLS_FAILED)
+    error.starts_with(WRONG_PORT) || tls_advice(error).is_some()
+}
+
+/// What to do if `error` tells of a failure of TLS, or of a password that needs TLS.
+pub fn tls_advice(error: &str) -> Option<&'static str> {
+    let all = [(TLS_FAILED, client_tls::ADVICE), (PASSWORD_NEEDS_TLS, login::PLAINTEXT_ADVICE)];
+    all.into_iter().find_map(|(cause, advice)| error.contains(cause).then_some(advice))
+}
+
+/// Appends the [`tls_advice`] to the message of a command that has failed.
+pub fn with_advice(mut error: CommandError) -> CommandError {
+    if let Some(advice) = tls_advice(&error.message) {
+        error.message += &format!("\n{advice}");
+    }
+    error
 }
 
 /// Fails if the error at every endpoint [is permanent](is_permanent).

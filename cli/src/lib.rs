@@ -63,7 +63,7 @@ pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
     let arguments = Arguments::read();
-    let exit = run(arguments).map_err(client_tls::with_advice).unwrap_or_else(|error| {
+    let exit = run(arguments).map_err(connection::with_advice).unwrap_or_else(|error| {
         if !error.message.is_empty() {
             output::notice(format_args!("ios: {error}"));
         }

@@ -10,6 +10,10 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
+/// What to do if a password would travel without TLS.
+pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
+    network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
+
 #[derive(Args, Clone)]
 pub struct LoginOptions {
     /// Log in as this user. On a terminal, a missing password is asked for
@@ -18,6 +22,9 @@ pub struct LoginOptions {
     /// The password of --user. Prefer the variable: other users of the machine can see a command line
     #[arg(long, global = true, value_name = "PASSWORD", env = "IOS_PASSWORD", hide_env_values = true)]
     password: Option<String>,
+    /// Send the password to other machines even without TLS. Only for a network that you trust
+    #[arg(long, global = true, env = "IOS_PLAINTEXT_PASSWORD")]
+    plaintext_password: bool,
 }
 
 /// Either option may hold a password.
@@ -37,6 +44,9 @@ impl LoginOptions {
             (None, None) if io::stdin().is_terminal() => (text, read_line("Password: ")?),
             (None, None) => return Err(usage("--user needs a password; set IOS_PASSWORD, or use a terminal")),
         };
+        if self.plaintext_password {
+            iosdb_client::allow_plaintext_passwords();
+        }
         iosdb_client::set_default_credentials(Credentials { user: user.to_owned(), password: checked(password)? });
         Ok(())
     }

@@ -60,7 +60,7 @@ pub struct ServerConfig {
     pub listen_peers: Option<String>,
     /// TLS between members. It must have [`TlsSettings::peers`].
     pub peer_tls: Option<TlsSettings>,
-    /// Allows ports that do not require TLS to listen beyond loopback.
+    /// Allows ports that do not require TLS to listen beyond loopback, and to accept passwords there.
     pub insecure: bool,
     pub clients: ClientPorts,
     pub limits: ClientLimits,

@@ -222,8 +222,8 @@ settings! {
     admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;
-    /// Lets addresses that do not require TLS listen beyond loopback. Anyone who reaches one can read and write all
-    /// data.
+    /// Lets addresses that do not require TLS listen beyond loopback, and accept passwords. Anyone in that network can
+    /// read the traffic, and use a `peer` address without TLS to read and write all data.
     insecure: boolean() => file.tls.insecure;
 
     ["timing"]

@@ -5,7 +5,7 @@ use super::{
     advice::{Advice, restart, start},
 };
 use crate::{
-    client_tls::ADVICE,
+    connection::tls_advice,
     members::PolledMember,
     shell_commands::{find_listener, quoted},
 };
@@ -57,8 +57,8 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 /// Detects an endpoint that is not a client port, or with which there is no TLS connection.
 pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis> {
-    if member.has_permanent_error() && !member.has_wrong_port() {
-        return Some((error.to_owned(), ADVICE.into()));
+    if let Some(advice) = tls_advice(error) {
+        return Some((error.to_owned(), advice.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next = if member.node.is_some() {

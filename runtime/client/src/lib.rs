@@ -47,7 +47,7 @@ mod transaction;
 mod worker;
 
 pub use blocking::{Election, Leaders, Leadership, Lease, Lock, LockGuard, Range, Store, Watch};
-pub use driver::set_default_credentials;
+pub use driver::{allow_plaintext_passwords, set_default_credentials};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Value};
 pub use error::{Effect, StoreError};
 pub use iosdb_core::{

@@ -112,7 +112,7 @@ pub(crate) const INVALID_AUTH_MANAGEMENT: Error = Error::new(InvalidArgument, "e
 pub(crate) const EMPTY_ROLE: Error = Error::new(InvalidArgument, "etcdserver: role name is empty");
 pub(crate) const NO_PERMISSION: Error = Error::new(InvalidArgument, "etcdserver: permission not given");
 pub(crate) const PASSWORD_IN_PLAIN_TEXT: Error =
-    Error::new(Code::PermissionDenied, "a password is accepted only over TLS, or from the member's own machine");
+    Error::new(Code::PermissionDenied, "this address has no TLS, so it accepts no password from another machine");
 pub(crate) const PASSWORD_TOO_LONG: Error = Error::new(InvalidArgument, "a password has at most 1024 bytes");
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");

@@ -105,9 +105,10 @@ impl Connection {
         self.address.ip().to_canonical().is_loopback()
     }
 
-    /// Whether the connection may carry a password.
-    pub(super) fn is_confidential(&mut self) -> bool {
-        self.pipe.tls().is_some() || self.is_loopback()
+    /// Whether the connection may carry a password. Beyond loopback, only the `metrics` address lacks TLS unless the
+    /// operator has declared the network trusted, with [`ServerConfig::insecure`](crate::ServerConfig::insecure).
+    pub(super) fn is_confidential(&self) -> bool {
+        self.listener_scope != Scope::Monitoring || self.is_loopback()
     }
 
     /// Which requests the client may currently make.

@@ -4,14 +4,31 @@ use iosdb_core::{
     Credentials,
     message::{Body, ClientRequest},
 };
-use std::{io, net::SocketAddr, sync::OnceLock};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+/// The error for a password that was not sent, because others could have read it.
+pub const PASSWORD_NEEDS_TLS: &str = "a password needs TLS, or a loopback address";
 
 static DEFAULT: OnceLock<Credentials> = OnceLock::new();
+static IS_PLAINTEXT_ALLOWED: AtomicBool = AtomicBool::new(false);
 
 /// Makes all later connections of this process log in as this user, unless their
 /// [`ClientOptions`](crate::ClientOptions) name another one. Returns false if a default was set before.
 pub fn set_default_credentials(credentials: Credentials) -> bool {
     DEFAULT.set(credentials).is_ok()
+}
+
+/// Lets all later connections of this process send a password to another machine without TLS. Anyone in the network
+/// can then read it.
+pub fn allow_plaintext_passwords() {
+    IS_PLAINTEXT_ALLOWED.store(true, Relaxed);
 }
 
 pub(super) fn has_default() -> bool {
@@ -25,8 +42,8 @@ pub(super) fn login_request(
     peer: io::Result<SocketAddr>,
 ) -> io::Result<Option<ClientRequest>> {
     let Some(credentials) = own.or(DEFAULT.get()) else { return Ok(None) };
-    if !has_tls && !peer?.ip().to_canonical().is_loopback() {
-        return Err(io::Error::other("a password needs TLS, or a loopback address; with ios, add --cacert FILE"));
+    if !has_tls && !IS_PLAINTEXT_ALLOWED.load(Relaxed) && !peer?.ip().to_canonical().is_loopback() {
+        return Err(io::Error::other(PASSWORD_NEEDS_TLS));
     }
     Ok(Some(ClientRequest::new(0, Body::Login(Box::new(credentials.clone())))))
 }

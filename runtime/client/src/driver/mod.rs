@@ -33,7 +33,7 @@ pub use direct::{
     AskError, DirectConnection, TLS_FAILED, Target, WRONG_PORT, ask, ask_member, ask_report, ask_status, connect,
     find_cluster,
 };
-pub use login::set_default_credentials;
+pub use login::{PASSWORD_NEEDS_TLS, allow_plaintext_passwords, set_default_credentials};
 
 use crate::Tls;
 use bytes::Bytes;
