@@ -289,6 +289,7 @@ impl Command {
             self,
             Init(_)
                 | Dev(_)
+                | Command::Tls(_)
                 | Internal(_)
                 | Restore(_)
                 | Config(_)

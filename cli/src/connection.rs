@@ -98,9 +98,14 @@ pub fn tls_advice(error: &str) -> Option<&'static str> {
     all.into_iter().find_map(|(cause, advice)| error.contains(cause).then_some(advice))
 }
 
+/// What to do if `error` comes from a member that may well run, but does not serve this client.
+pub fn access_advice(error: &str) -> Option<&'static str> {
+    tls_advice(error).or(login::is_denial(error).then_some(login::DENIAL_ADVICE))
+}
+
 /// Appends the [`tls_advice`] to the message of a command that has failed.
 pub fn with_advice(mut error: CommandError) -> CommandError {
-    if let Some(advice) = tls_advice(&error.message) {
+    if let Some(advice) = tls_advice(&error.message).filter(|advice| !error.message.contains(advice)) {
         error.message += &format!("\n{advice}");
     }
     error

@@ -7,6 +7,7 @@ use crate::{
     children::program::own_path,
     config::{ClusterFile, Listen},
     exit::{CommandError, Exit},
+    login::is_denial,
     options::Global,
     output::{line, notice},
     serve_command::ServeCommand,
@@ -14,8 +15,11 @@ use crate::{
     signals, temp_dir,
 };
 use clap::Args;
-use iosdb_client::Tls;
-use iosdb_core::NodeId;
+use iosdb_client::{
+    Tls,
+    driver::{Target, ask_status},
+};
+use iosdb_core::{NodeId, Span};
 use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
 use iosdb_server::{Directory, DirectoryError, Owner};
 use rustix::process::Pid;
@@ -400,6 +404,12 @@ fn etcd_endpoints(cluster: &DevCluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
+/// Whether a member runs, but shows its status only to a user.
+fn needs_a_user(member: &MemberProcess) -> bool {
+    let target = Target { address: member.client.into(), tls: member.tls.clone() };
+    ask_status(target, Span::millis(500)).is_err_and(|error| is_denial(&error.to_string()))
+}
+
 /// Reports each member that exits, until `stop` is set or all members have exited.
 fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, CommandError> {
     let mut ready = false;
@@ -412,6 +422,9 @@ fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, Comman
         if !ready && let Some(leader) = members.local_cluster.leader() {
             ready = true;
             line(format_args!("ready: n{leader} leads"))?;
+        } else if !ready && members.started().iter().all(needs_a_user) {
+            ready = true;
+            line("ready: authentication is on. To wait for a leader:  ios health --wait --user NAME")?;
         }
         #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
         std::thread::sleep(POLL_INTERVAL);

@@ -37,6 +37,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
 /// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding
 /// about a permanently lost quorum, if there is one.
 fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_loss: Option<Finding>) -> Vec<Finding> {
+    let may_be_stopped =
+        |member: &PolledMember| member.answer.is_err() && !member.has_wrong_port() && member.access_error().is_none();
     let no_commit_finding = |why: &String| Finding {
         name: match leader(members) {
             Some(_) => COMMITS_STALLED.name,
@@ -46,7 +48,7 @@ fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_
         member: None,
         is_current: true,
         description: why.clone(),
-        next_step: if members.iter().any(|member| member.answer.is_err() && !member.has_permanent_error()) {
+        next_step: if members.iter().any(may_be_stopped) {
             "start the stopped members below until a quorum runs; if the disks of too many are lost for good, see \
              `ios recover --help`"
         } else {

@@ -2,7 +2,7 @@
 
 use crate::exit::{CommandError, Exit};
 use clap::Args;
-use iosdb_core::Credentials;
+use iosdb_core::{Credentials, rights::Denial};
 use iosdb_gateway::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::{
@@ -13,6 +13,15 @@ use std::{
 /// What to do if a password would travel without TLS.
 pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
+
+/// What to do if a member refuses its status or its report.
+pub const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator to replace a disk: \
+    by IOS_USER and IOS_PASSWORD, or by a certificate in IOS_CERT and IOS_CERT_KEY";
+
+/// Whether `error` tells that a member has refused the user, or the lack of one.
+pub fn is_denial(error: &str) -> bool {
+    [Denial::NoUser, Denial::Credentials, Denial::Forbidden].iter().any(|denial| error.contains(&denial.to_string()))
+}
 
 #[derive(Args, Clone)]
 pub struct LoginOptions {

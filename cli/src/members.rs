@@ -3,12 +3,12 @@
 use crate::{
     client_tls::at,
     config::ClusterFile,
-    connection::{endpoints, is_permanent},
+    connection::{access_advice, endpoints, is_permanent},
     exit::CommandError,
     options::Global,
     shell_commands::{as_user, is_service, machine},
 };
-use iosdb_client::driver::{AskError, TLS_FAILED, WRONG_PORT, ask};
+use iosdb_client::driver::{AskError, WRONG_PORT, ask};
 use iosdb_core::{
     ClusterId, Epoch, NodeId, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
@@ -170,10 +170,11 @@ impl PolledMember {
         self.answer.as_ref().is_err_and(|error| is_permanent(error))
     }
 
-    /// The endpoint and the error, if something answers there, but there is no TLS connection to it.
-    pub fn tls_error(&self) -> Option<String> {
-        let error = self.answer.as_ref().err().filter(|error| error.starts_with(TLS_FAILED))?;
-        Some(format!("{}: {error}", self.endpoint))
+    /// The endpoint, the error and its remedy, if something answers there, but does not serve this client. Such a
+    /// member must not be taken for a stopped one.
+    pub fn access_error(&self) -> Option<String> {
+        let error = self.answer.as_ref().err()?;
+        Some(format!("{}: {error}; {}", self.endpoint, access_advice(error)?))
     }
 
     /// Asks this member for a fresh report.

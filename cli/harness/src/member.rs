@@ -20,8 +20,8 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// These variables set the addresses of a single member. If several members inherited them, the members' addresses
 /// would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
-/// These variables hold the certificates for another cluster, if any.
-const TLS_VARIABLES: [&str; 3] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY"];
+/// These variables hold the certificates and the user for another cluster, if any.
+const CLIENT_VARIABLES: [&str; 5] = ["IOS_CACERT", "IOS_CERT", "IOS_CERT_KEY", "IOS_USER", "IOS_PASSWORD"];
 
 /// The process of one member. Dropping this value kills the process. Changes to the path fields apply from the
 /// next start.
@@ -52,7 +52,7 @@ impl MemberProcess {
         let mut command = Command::new(&self.program);
         command.args([subcommand, "--id", &self.id.to_string()]);
         command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
-        ADDRESS_VARIABLES.into_iter().chain(TLS_VARIABLES).for_each(|name| _ = command.env_remove(name));
+        ADDRESS_VARIABLES.into_iter().chain(CLIENT_VARIABLES).for_each(|name| _ = command.env_remove(name));
         command
     }
 

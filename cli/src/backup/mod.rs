@@ -17,6 +17,7 @@ use crate::{
     client_tls::{at, tls},
     connection::{Connection, endpoints},
     exit::{CommandError, Exit},
+    login::is_denial,
     members::{self, PolledMember},
     options::{Format, Global},
     output::{data, line, notice},
@@ -186,7 +187,13 @@ fn current_revision(global: &Global) -> Result<Revision, CommandError> {
 /// The members that have reached `revision`: followers before the leader, then by highest applied index.
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
-    let mut sources: Vec<Source> = members::ask_all(global)?.into_iter().filter_map(source).collect();
+    let members = members::ask_all(global)?;
+    let denial = members.iter().find_map(|member| member.answer.as_ref().err().filter(|error| is_denial(error)));
+    if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
+        let why = format!("no backup was taken: {why}. A backup needs the role ios:backup");
+        return Err(CommandError::new(Exit::NotDone, why));
+    }
+    let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.sort_by_key(|source| (source.status.role == Role::Leader, Reverse(source.status.applied)));
     Ok(sources)

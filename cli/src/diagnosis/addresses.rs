@@ -5,7 +5,7 @@ use super::{
     advice::{Advice, restart, start},
 };
 use crate::{
-    connection::tls_advice,
+    connection::access_advice,
     members::PolledMember,
     shell_commands::{find_listener, quoted},
 };
@@ -55,9 +55,9 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     Some((description, restart(subject.member).preceded_by(&first_step)))
 }
 
-/// Detects an endpoint that is not a client port, or with which there is no TLS connection.
+/// Detects an endpoint that is not a client port, or that does not serve this client.
 pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis> {
-    if let Some(advice) = tls_advice(error) {
+    if let Some(advice) = access_advice(error) {
         return Some((error.to_owned(), advice.into()));
     }
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;

@@ -16,13 +16,14 @@ use crate::{
     client_tls::{ADVICE, at, tls},
     cluster::{edit, in_force},
     config::{ClusterFile, Replace},
+    connection::access_advice,
     exit::{CommandError, Exit},
     member::describe,
     members::{PolledMember, ask_all, leader, statuses},
     options::{Global, Serve},
     serve_command::ServeCommand,
 };
-use iosdb_client::driver::{TLS_FAILED, ask_status};
+use iosdb_client::driver::ask_status;
 use iosdb_core::{
     Configuration, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
@@ -90,8 +91,8 @@ pub fn await_cluster(
                 // After the old disk has disconnected, the other members refuse a new one for one heartbeat interval.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
-            } else if let Some(why) = members.iter().find_map(PolledMember::tls_error) {
-                wait_log.log(format!("this member waits, because it cannot ask the others: {why}; {ADVICE}"));
+            } else if let Some(why) = members.iter().find_map(PolledMember::access_error) {
+                wait_log.log(format!("this member waits, because it cannot ask the others: {why}"));
             } else {
                 wait_log.log(format!(
                     "this member waits: its data directory is empty, and no other member leads a cluster that it could \
@@ -157,12 +158,13 @@ impl NewDisk {
             pause(POLL_INTERVAL);
             let own_status = match ask_status(at(self.address.as_str()), self.global.timeout) {
                 Ok(status) => status,
-                Err(error) if error.to_string().starts_with(TLS_FAILED) => {
-                    wait_log.log(format!("this disk cannot ask for its own status: {error}; {ADVICE}"));
+                // The member does not answer while it is busy or stopping. The next iteration retries.
+                Err(error) => {
+                    if let Some(advice) = access_advice(&error.to_string()) {
+                        wait_log.log(format!("this disk cannot ask for its own status: {error}; {advice}"));
+                    }
                     continue;
                 }
-                // The member does not answer while it is busy or stopping. The next iteration retries.
-                Err(_) => continue,
             };
             match own_status.role {
                 Role::Bootstrapping if self.has_peer_tls => {

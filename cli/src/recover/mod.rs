@@ -57,7 +57,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     };
     ensure_members_listed(global, &identity)?;
     let members = members::ask_all(global)?;
-    if let Some(why) = members.iter().find_map(PolledMember::tls_error) {
+    if let Some(why) = members.iter().find_map(PolledMember::access_error) {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
     }
     if let Some(leader) = leader_of(&members, cluster) {

@@ -153,7 +153,8 @@ impl DirectConnection {
     /// Sends the only request of a new connection. A probe of an unknown port carries no password.
     fn ask_first(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         if super::login::has_default() && request.body.need() != Need::Nothing {
-            self.handshake().map_err(AskError::NotDelivered)?;
+            // As without a login, this tells the caller that a process has accepted the connection.
+            self.handshake().map_err(AskError::NoAnswer)?;
         }
         self.ask(request)
     }
