@@ -1,7 +1,8 @@
 //! `ios doctor --security`: checks a running cluster against the points of the CIS Kubernetes Benchmark for etcd.
 //!
 //! Ports are tested by connecting to them as a stranger would, because a member may run with other settings than the
-//! file has. Files are checked for the members on this machine.
+//! file has. Files are checked for the members on this machine. Authentication is no point of the benchmark, but
+//! without it every client may do everything.
 
 use crate::{
     config::{ClusterFile, MemberConfig},
@@ -9,6 +10,7 @@ use crate::{
     members::{PolledMember, ask_all},
     options::{Format, Global},
     output::{columns, data, line},
+    users,
 };
 use iosdb_client::{
     Tls,
@@ -56,25 +58,37 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (file, polled) = (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(global)?);
     let anonymous = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous = anonymous.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let mut all: Vec<(NodeId, Check)> = Vec::new();
+    let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];
     for member in &file.members {
-        let local = polled.iter().find(|polled| polled.node == Some(member.id)).and_then(local_data);
-        let files = local.map(|data| file_checks(&file, member.id, data)).unwrap_or_default();
-        all.extend(port_checks(member, anonymous.as_ref()).into_iter().chain(files).map(|check| (member.id, check)));
+        let polled = polled.iter().find(|polled| polled.node == Some(member.id));
+        let files = match (polled.and_then(local_data), polled.and_then(PolledMember::access_error)) {
+            (Some(data), _) => file_checks(&file, member.id, data),
+            (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
+            (None, None) => Vec::new(),
+        };
+        let checks = port_checks(member, anonymous.as_ref()).into_iter().chain(files);
+        all.extend(checks.map(|check| (Some(member.id), check)));
     }
     if global.output == Some(Format::Json) {
         line(Value::from_iter(all.iter().map(|(id, (point, name, verdict))| {
             let (result, why) = verdict.words();
-            json!({ "node": id.0, "cis": point, "check": name, "result": result, "why": why })
+            json!({ "node": id.map(|id| id.0), "cis": point, "check": name, "result": result, "why": why })
         })))?;
     } else {
-        let row = |(id, (point, name, verdict)): &(NodeId, Check)| {
-            [&id.to_string(), *point, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
+        let row = |(id, (point, name, verdict)): &(Option<NodeId>, Check)| {
+            let who = id.map_or("cluster".to_owned(), |id| id.to_string());
+            [&who, *point, *name, verdict.words().0, verdict.words().1].map(str::to_owned).to_vec()
         };
         data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
         line("2.3 and 2.6 always hold: a member makes no certificates. Files are checked only on a member's machine")?;
     }
     Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
+}
+
+fn authentication_check(global: &Global) -> Check {
+    let why = "every client may do everything; run `ios user add root`, and `ios auth enable`";
+    let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
+    ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
 }
 
 /// The data directory of a member, if it runs on this machine.

@@ -4,7 +4,7 @@ use crate::{
     cluster,
     connection::Connection,
     exit::{CommandError, Exit},
-    login::read_new_password,
+    login::{is_denial, read_new_password},
     options::{Format, Global},
     output::{line, notice},
 };
@@ -233,7 +233,17 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     Ok(Exit::Ok)
 }
 
+/// Whether authentication is on. A refusal of this client shows that too.
+pub fn is_enabled(global: &Global) -> Result<bool, CommandError> {
+    let mut session = Session { global, connection: Connection::open(global)? };
+    session.is_enabled().or_else(|error| if is_denial(&error.message) { Ok(true) } else { Err(error) })
+}
+
 impl Session<'_> {
+    fn is_enabled(&mut self) -> Result<bool, CommandError> {
+        Ok(matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
+    }
+
     fn user(&mut self, command: &UserCommand) -> Result<Printed, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
@@ -309,7 +319,7 @@ impl Session<'_> {
         let is_enabled = match command {
             AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
             AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
-            AuthCommand::Status => matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(it) if it.is_enabled),
+            AuthCommand::Status => self.is_enabled()?,
         };
         Ok((
             vec![format!("authentication is {}", if is_enabled { "on" } else { "off" })],

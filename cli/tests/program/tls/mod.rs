@@ -46,6 +46,14 @@ fn start_secure(members: u8, settings: &str) -> Cluster {
     cluster
 }
 
+/// Runs commands like [`run`], with the certificate of `root`. Each new password is `marker`.
+fn run_as_root(cluster: &Cluster, script: &str) {
+    let [ca, certificate, key] = ROOT_FILES;
+    let variables =
+        format!("IOS_CONFIG=ios.toml IOS_TIMEOUT=20s IOS_CACERT={ca} IOS_CERT={certificate} IOS_CERT_KEY={key}");
+    run(cluster, &format!("export {variables}; yes marker | {{ {script}; }}"));
+}
+
 /// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The authority `ca` there issues the certificate, for the
 /// host of member `id` and for any use. `change` modifies it first.
 fn mint(cluster: &Cluster, ca: &str, name: &str, id: usize, change: impl FnOnce(&mut CertificateParams)) {

@@ -1,6 +1,6 @@
 //! A whole cluster with TLS: all commands and clients, what the network sees, and changes under load.
 
-use super::{ROOT_FILES, relay, run, secure, start_secure};
+use super::{ROOT_FILES, relay, run, run_as_root, secure, start_secure};
 use crate::fixture::{Cluster, TIMEOUT, assert_success, code_and_text, dev::Dev, doctor::ask, eventually};
 use iosdb_client::{
     ClientOptions, Store, Tls, asynchronous,
@@ -203,10 +203,17 @@ fn a_cluster_under_load_turns_on_tls_renews_its_certificates_and_changes_its_aut
 fn doctor_finds_what_a_stranger_could_use() {
     let mut cluster = Cluster::prepare(1, "");
     secure(&mut cluster);
+    cluster.start_member(0);
+    cluster.leader();
+    let (checks, code) = ask(&cluster, &["doctor", "--security"]);
+    assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "wrong", "{checks:?}");
+    run_as_root(&cluster, "ios user add root; ios auth enable");
+    cluster.kill(0);
     let mut failed_checks = |setup: &str| {
         cluster.start_member_with_setup(0, &format!("cd '{}'; {setup}", cluster.root.path().display()));
-        cluster.leader();
-        let (checks, code) = ask(&cluster, &["doctor", "--security"]);
+        // Without `client_ca`, only the password shows who asks.
+        cluster.ios(&["health", "--wait", "--user", "root:marker"]);
+        let (checks, code) = ask(&cluster, &["doctor", "--security", "--user", "root:marker"]);
         cluster.kill(0);
         let failed = checks.iter().filter(|check| check["result"] != "ok").map(|check| check["cis"].as_str().unwrap());
         let mut failed: Vec<&str> = failed.collect();
