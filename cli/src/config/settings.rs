@@ -213,7 +213,7 @@ settings! {
     /// The certificate authorities of the members, as PEM.
     peer_ca: path().optional() => file.tls.peer_ca;
     /// The common names that the certificate of a member may have. Required if `peer_ca` and `client_ca` share an
-    /// authority.
+    /// authority. A certificate with one of these names stands for no user.
     peer_names: values::names().optional() => file.tls.peer_names;
     /// With "require", the default, other members must use TLS. The other two also serve anyone without it. With
     /// "accept", this member still connects without TLS.

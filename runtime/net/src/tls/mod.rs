@@ -72,6 +72,9 @@ pub struct TlsSettings {
     pub revoked: Option<PathBuf>,
     /// The authorities of the other kind of port, if they must have nothing in common with `ca`.
     pub unrelated_ca: Option<PathBuf>,
+    /// The common names of members, at a port for clients. With one authority for both, the certificate of a member
+    /// passes there too, but it must not make its holder the user who happens to have that name.
+    pub member_names: Vec<String>,
     /// Present at the port for members, which needs `ca`.
     pub peers: Option<PeerRules>,
 }
@@ -108,6 +111,8 @@ struct LoadedFiles {
     chain: Vec<Certificate>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
+    /// See [`TlsSettings::member_names`].
+    member_names: Vec<String>,
 }
 
 impl TlsSettings {
@@ -143,7 +148,8 @@ impl TlsSettings {
         // A resumed session would skip the check of a certificate that has expired meanwhile.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
-        Ok(LoadedFiles { config: Arc::new(config), dialer, admitted, verifier, chain, authorities })
+        let member_names = self.member_names.clone();
+        Ok(LoadedFiles { config: Arc::new(config), dialer, admitted, verifier, chain, authorities, member_names })
     }
 
     fn verifier(&self, ca: &Path, contents: &Contents) -> Result<Arc<ClientVerifier>, TlsFileError> {

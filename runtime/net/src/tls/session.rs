@@ -103,9 +103,12 @@ impl Session {
         self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
     }
 
-    /// The common name in the verified certificate of the other side.
+    /// The common name in the verified certificate of the other side, unless it is
+    /// [that of a member](super::TlsSettings::member_names).
     pub fn identity(&self) -> Option<String> {
-        Certificate::parse(self.verified_certificate()?)?.common_name()
+        let name = Certificate::parse(self.verified_certificate()?)?.common_name()?;
+        let is_member = |check: &Check| check.certificates.loaded().member_names.contains(&name);
+        (!self.last_check.as_ref().is_some_and(is_member)).then_some(name)
     }
 
     /// Whether the other side has a verified certificate for `host`, a name or an IP address.
