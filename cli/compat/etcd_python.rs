@@ -53,7 +53,7 @@ fn the_tests_of_etcd3gw_pass() {
     run_suite("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
 }
 
-/// aetcd uses gRPC. Slow tests of watches and locks are skipped.
+/// aetcd uses gRPC. Slow tests of watches and locks are skipped, and `test_auth`, which needs port 2379.
 #[test]
 fn the_tests_of_aetcd_pass() {
     let python_prefix = require_installation();
@@ -62,5 +62,5 @@ fn the_tests_of_aetcd_pass() {
     let mut pytest = python(&PYTEST);
     pytest.env("TEST_ETCD_HTTP_URL", format!("http://{}", cluster.etcd_address(0))).current_dir(cluster.root.path());
     let tests = format!("{python_prefix}/aetcd-1.0.0/tests/integration");
-    run_suite("aetcd", &["watch_key", "lock_expire", "lock_refresh"], pytest, &[&tests]);
+    run_suite("aetcd", &["watch_key", "lock_expire", "lock_refresh", "test_auth"], pytest, &[&tests]);
 }

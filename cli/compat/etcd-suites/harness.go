@@ -22,6 +22,7 @@ import (
 	"go.etcd.io/etcd/clientv3"
 	epb "go.etcd.io/etcd/etcdserver/api/v3election/v3electionpb"
 	lockpb "go.etcd.io/etcd/etcdserver/api/v3lock/v3lockpb"
+	"go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"go.etcd.io/etcd/pkg/transport"
 	"go.etcd.io/etcd/pkg/types"
@@ -346,6 +347,10 @@ func (m *member) Terminate(t testing.TB) { m.Stop(t) }
 func (m *member) WaitOK(t testing.TB) {
 	m.retry(t, func(ctx context.Context, client *clientv3.Client) error {
 		_, err := client.Get(ctx, "/")
+		// With authentication on, this refusal shows that the member serves.
+		if err == rpctypes.ErrUserEmpty {
+			return nil
+		}
 		return err
 	})
 }
