@@ -2,6 +2,7 @@
 
 mod clients;
 mod members;
+mod with_users;
 mod whole_cluster;
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
@@ -51,7 +52,7 @@ fn run_as_root(cluster: &Cluster, script: &str) {
     let [ca, certificate, key] = ROOT_FILES;
     let variables =
         format!("IOS_CONFIG=ios.toml IOS_TIMEOUT=20s IOS_CACERT={ca} IOS_CERT={certificate} IOS_CERT_KEY={key}");
-    run(cluster, &format!("export {variables}; yes marker | {{ {script}; }}"));
+    run(cluster, &format!("export {variables}; ios() {{ echo marker | '{IOS}' \"$@\"; }}; {script}"));
 }
 
 /// Writes `NAME.crt` and `NAME.key` into the directory `tls`. The authority `ca` there issues the certificate, for the

@@ -1,0 +1,176 @@
+//! TLS and users together: who a client is, and what members and tools need once authentication is on.
+
+use super::{ROOT_FILES, mint, run, run_as_root, secure, start_secure};
+use crate::fixture::{
+    Cluster, IOS, assert_success, clean, code_and_text,
+    dev::Dev,
+    doctor::doctor,
+    eventually,
+    members::{listed, voters},
+};
+use rustix::process::Signal;
+use std::{fs, process::Command};
+
+const TURN_ON: &str = "ios user add root --no-password; ios auth enable";
+
+/// The options for the certificate `STEM.crt` in the directory `tls`.
+fn certificate(stem: &str) -> String {
+    format!("--cert tls/{stem}.crt --cert-key tls/{stem}.key")
+}
+
+/// Runs `ios` in the directory of the cluster, and returns its exit code and all that it prints.
+fn ios(cluster: &Cluster, line: &str) -> (i32, String) {
+    let arguments: Vec<&str> = line.split_whitespace().collect();
+    code_and_text(cluster.command(&arguments).env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path()))
+}
+
+fn assert_prints(cluster: &Cluster, line: &str, expected: &str) {
+    let (_, text) = ios(cluster, line);
+    assert!(text.contains(expected), "{line}: {text}");
+}
+
+#[test]
+fn the_user_is_that_of_the_password_or_else_that_of_the_certificate() {
+    let mut cluster = start_secure(1, "");
+    let users = "ios user add ada --prefix a --no-password; ios user add bob --prefix b";
+    run_as_root(&cluster, &format!("{TURN_ON}; {users}; ios tls issue ada; ios tls issue nobody"));
+    for (name, command, expected) in [
+        ("ada", "put a 1", "OK"),
+        ("ada", "put b 1", "permission denied"),
+        ("ada", "put b 1 --user bob:marker", "OK"),
+        ("root", "put a 1 --user bob:marker", "permission denied"),
+        ("ada", "put a 1 --user bob:wrong", "is wrong"),
+        ("ada", "put a 1 --user ada:marker", "is wrong"),
+        ("nobody", "get a", "permission denied"),
+        ("nobody", "put b 1 --user bob:marker", "OK"),
+    ] {
+        assert_prints(&cluster, &format!("{command} {}", certificate(&format!("users/{name}"))), expected);
+    }
+
+    cluster.kill(0);
+    run(&cluster, "sed -i /client_ca/d ios.toml");
+    cluster.start_member(0);
+    let mut put = cluster.command(&["put", "b", "2", "--user", "bob:marker", "--timeout", "15s"]);
+    assert_success(&put.env_remove("IOS_CERT").env_remove("IOS_CERT_KEY").output().unwrap());
+    // Nobody verifies the certificate of root now.
+    assert_prints(&cluster, "get b", "has no user");
+}
+
+#[test]
+fn the_certificate_of_a_member_is_not_that_of_a_user_with_its_name() {
+    let mut cluster = Cluster::prepare(1, "");
+    secure(&mut cluster);
+    ["m0", "other"].into_iter().for_each(|name| mint(&cluster, "ca", name, 0, |_| ()));
+    run(&cluster, "cp tls/trust/ca.crt tls/trust/peer-ca.crt; sed -i 's|n{id}/peer|m{id}|' ios.toml");
+    cluster.edit_config(|text| text + "peer_names = ['m0']\n");
+    cluster.start_member(0);
+    run_as_root(&cluster, &format!("{TURN_ON}; ios user add m0 --role root; ios user add other --role root"));
+    assert_prints(&cluster, &format!("put a 1 {}", certificate("other")), "OK");
+    assert_prints(&cluster, &format!("put a 1 {}", certificate("m0")), "has no user");
+    assert_prints(&cluster, &format!("put a 1 {} --user m0:marker", certificate("m0")), "OK");
+}
+
+/// Three members with authentication, the users `ops`, who is an operator, and `eve`, who has no role.
+fn start_protected(settings: &str) -> Cluster {
+    let cluster = start_secure(3, settings);
+    let users = "ios user add ops --role ios:operator --no-password; ios user add eve --no-password";
+    run_as_root(&cluster, &format!("{TURN_ON}; {users}; ios tls issue ops; ios tls issue eve; ios health --wait"));
+    cluster
+}
+
+/// The shell command that makes a member ask the others as `user`.
+fn as_user(cluster: &Cluster, user: &str) -> String {
+    let stem = cluster.root.path().join("tls/users").join(user).display().to_string();
+    format!("export IOS_CERT={stem}.crt IOS_CERT_KEY={stem}.key")
+}
+
+/// Destroys the disk of a follower, and returns its id and the address of the leader.
+fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
+    let leader = cluster.leader();
+    let lost = (leader + 1) % 3;
+    cluster.kill(lost);
+    fs::remove_dir_all(cluster.data(lost)).unwrap();
+    let has_left = |id| cluster.status(id).is_some_and(|status| status.reachable.iter().all(|it| it.0 != lost));
+    eventually("the old disk has left", || (0..3).filter(|id| *id != lost).all(has_left));
+    (lost, cluster.client_address(leader).to_string())
+}
+
+#[test]
+fn any_user_may_join_and_an_operator_may_replace_a_disk() {
+    let mut cluster = start_protected("");
+    let (lost, endpoint) = lose_a_disk(&mut cluster);
+    cluster.launch(lost, &as_user(&cluster, "eve"), &["--join", &endpoint, "--replace"]);
+    eventually("it says what it lacks", || cluster.log(lost).contains("ios:operator"));
+    eventually("it has joined", || listed(&cluster, &["learner"]) == [lost]);
+    cluster.kill(lost);
+    cluster.launch(lost, &as_user(&cluster, "ops"), &["--join", &endpoint, "--replace"]);
+    eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
+    assert_eq!(voters(&cluster), [0, 1, 2]);
+}
+
+#[test]
+fn automatic_replacement_needs_an_operator() {
+    let mut cluster = start_protected("[node]\nreplace = 'auto'\nreplace_after = '1s'\n");
+    let (lost, _) = lose_a_disk(&mut cluster);
+    cluster.start_member_with_setup(lost, &as_user(&cluster, "eve"));
+    eventually("it says what it lacks", || cluster.log(lost).contains("ios:operator"));
+    cluster.kill(lost);
+    cluster.start_member_with_setup(lost, &as_user(&cluster, "ops"));
+    eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
+}
+
+#[test]
+fn a_member_that_refuses_the_user_is_not_taken_for_a_stopped_one() {
+    let mut cluster = start_protected("");
+    cluster.kill(0);
+    cluster.leader();
+    assert_prints(&cluster, &format!("recover seal n0 {}", certificate("users/eve")), "a quorum may still run");
+    assert_prints(&cluster, &format!("recover seal n0 {}", certificate("users/ops")), "leads this cluster");
+    cluster.start_member(0);
+    cluster.ios(&["health", "--wait"]);
+    cluster.use_tls([ROOT_FILES[0], "tls/users/eve.crt", "tls/users/eve.key"]);
+    let advice = doctor(&cluster);
+    assert!(
+        advice.contains("the role ios:monitor") && !advice.contains("stop") && !advice.contains("recover"),
+        "{advice}"
+    );
+    let (code, checks) = ios(&cluster, "doctor --security");
+    assert!(code == 8 && checks.contains("the role ios:monitor"), "{checks}");
+    assert_prints(&cluster, "backup file", "needs the role ios:backup");
+
+    [0, 2].into_iter().for_each(|id| cluster.kill(id));
+    cluster.signal(1, Signal::STOP);
+    assert_prints(&cluster, "recover seal n0", "is sealed");
+    assert_prints(&cluster, "recover build n0 --to file --accept-loss --dead n1,n2 --user eve:marker", "still runs");
+}
+
+#[test]
+fn a_recovered_cluster_keeps_its_users() {
+    let mut cluster = start_secure(1, "");
+    run_as_root(&cluster, &format!("{TURN_ON}; ios user add ada --prefix a --no-password; ios tls issue ada"));
+    cluster.kill(0);
+    run_as_root(&cluster, "ios recover seal n0; ios recover build n0 --to new; rm -r n0; ios restore new --data n0");
+    cluster.start_member(0);
+    assert_prints(&cluster, &format!("put a 1 {}", certificate("users/ada")), "OK");
+    assert_prints(&cluster, &format!("put b 1 {}", certificate("users/ada")), "permission denied");
+}
+
+#[test]
+fn dev_starts_again_with_authentication_on() {
+    for (options, ready) in [(&["--tls"][..], "ready: n0 leads"), (&[], "ready: authentication is on")] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = [&["-n", "1", "--data", directory.path().to_str().unwrap()], options].concat();
+        let dev = Dev::start(&options);
+        let export = dev.printed.lines().find_map(|line| line.strip_prefix("first, for every command of ios:  "));
+        let script =
+            format!("{}\nios() {{ '{IOS}' \"$@\" --config ios.toml; }}; {TURN_ON}", export.unwrap_or_default());
+        let mut shell = Command::new("sh");
+        clean(&mut shell);
+        assert_success(&shell.args(["-ec", &script]).current_dir(&directory).output().unwrap());
+        let port = dev.port;
+        dev.stop();
+        let dev = Dev::start_at(port, &options);
+        assert!(dev.printed.contains(ready), "{}", dev.printed);
+        dev.stop();
+    }
+}
