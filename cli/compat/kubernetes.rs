@@ -23,15 +23,15 @@ const TOKEN: &str = "secret";
 /// The programs of Kubernetes need seconds of processor time to start, and other tests run beside them.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-const EVENTS: &str = "/api/v1/namespaces/default/events";
+pub const EVENTS: &str = "/api/v1/namespaces/default/events";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 /// The address and the files of a control plane, and a client of its API server.
-struct Kubernetes {
+pub struct Kubernetes {
     host: Ipv4Addr,
     etcd_servers: String,
     directory: TempDir,
@@ -40,7 +40,10 @@ struct Kubernetes {
 impl Kubernetes {
     fn prepare(cluster: &Cluster) -> Self {
         cluster.leader();
-        let etcd_servers = [0, 1, 2].map(|id| format!("http://{}", cluster.etcd_address(id))).join(",");
+        Self::prepare_for([0, 1, 2].map(|id| format!("http://{}", cluster.etcd_address(id))).join(","))
+    }
+
+    pub fn prepare_for(etcd_servers: String) -> Self {
         let kubernetes = Self { host: unique_loopback_address(), etcd_servers, directory: TempDir::new().unwrap() };
         let mut openssl = tool("openssl");
         openssl.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=kubernetes".split(' '));
@@ -73,7 +76,7 @@ impl Kubernetes {
     }
 
     /// Starts an API server, and waits until it is ready.
-    fn start_api_server(&self, extra_options: &[&str]) -> Process {
+    pub fn start_api_server(&self, extra_options: &[&str]) -> Process {
         let options = [
             &format!("--etcd-servers={}", self.etcd_servers),
             &format!("--bind-address={}", self.host),
@@ -126,7 +129,7 @@ impl Kubernetes {
     }
 
     /// Sends a request that must get the status `expected`, and returns the body of the response.
-    fn expect(&self, expected: u16, method: &str, path: &str, body: &str) -> Value {
+    pub fn expect(&self, expected: u16, method: &str, path: &str, body: &str) -> Value {
         let (status, response) = self.request(method, path, body);
         assert_eq!(status, expected, "{method} {path}: {response}");
         serde_json::from_str(&response).unwrap()
@@ -171,13 +174,13 @@ impl Kubernetes {
     }
 
     /// Starts a watch of the objects at `path`. [`Kubernetes::watched`] returns its events.
-    fn watch(&self, path: &str) -> Process {
+    pub fn watch(&self, path: &str) -> Process {
         let revision = revision_of(&self.expect(200, "GET", path, ""));
         let mut curl = self.curl(&format!("{path}?watch=true&resourceVersion={revision}"));
         Process::start(curl.arg("--no-buffer").stdout(File::create(self.file("watch")).unwrap()))
     }
 
-    fn watched(&self) -> Vec<Value> {
+    pub fn watched(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.file("watch")).unwrap();
         let complete_lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         complete_lines.map(|line| serde_json::from_str(line).unwrap()).collect()
