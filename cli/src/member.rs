@@ -14,6 +14,7 @@ use iosdb_client::{ChangeError, EditOutcome, Operator, driver::ask_status};
 use iosdb_core::{
     Addresses, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
 };
+use iosdb_net::clock::Clock;
 use std::{collections::BTreeMap, fmt::Display};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -233,11 +234,16 @@ fn cannot_join(endpoint: &str, why: impl Display) -> CommandError {
 
 /// Fetches the cluster's roster from `endpoint`, the value of `--join`.
 pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> {
-    let roster = Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster());
-    roster.map_err(|error| match error {
-        ChangeError::Unreachable(why) => cannot_join(endpoint, why),
-        error => error.into(),
-    })
+    let mut clock = Clock::default();
+    let deadline = clock.now() + timeout;
+    loop {
+        match Operator::with_tls([endpoint], timeout.into(), tls()).and_then(|mut operator| operator.roster()) {
+            // An attempt has one second, and a busy member may need more to verify a password. It remembers the result.
+            Err(ChangeError::Unreachable(why)) if why.ends_with("timed out") && clock.now() < deadline => {}
+            Err(ChangeError::Unreachable(why)) => return Err(cannot_join(endpoint, why)),
+            result => return Ok(result?),
+        }
+    }
 }
 
 /// Like [`roster_at`], but fails if a process with this id is already running.
