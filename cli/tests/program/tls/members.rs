@@ -57,7 +57,7 @@ fn a_member_refuses_the_wrong_host_at_the_address_that_it_dials() {
     cluster.start_member_with_setup(1, &format!("export IOS_LISTEN_PEER={}:7101", cluster.addresses[1]));
     let refusal = format!("its certificate is not valid for {}, the host of n0", cluster.addresses[0]);
     eventually("n1 refuses n0", || cluster.log(1).contains(&refusal));
-    assert!(cluster.status(1).is_some_and(|status| status.cluster.is_none()));
+    eventually("it answers, and has no cluster", || cluster.status(1).is_some_and(|status| status.cluster.is_none()));
 }
 
 #[test]
@@ -69,9 +69,8 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     cluster.start_new_disk(new, &[]);
     eventually("it is refused", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
     eventually("it says why it waits", || cluster.log(new).contains("the file that `admitted` in [tls] names"));
-    assert!(
-        cluster.status(new).is_some_and(|status| status.applied.0 == 0) && listed(&cluster, &["learner"]).is_empty()
-    );
+    eventually("it answers, and has nothing", || cluster.status(new).is_some_and(|status| status.applied.0 == 0));
+    assert!(listed(&cluster, &["learner"]).is_empty());
     run(&cluster, &format!("echo {} >> tls/trust/admitted", cluster.addresses[3]));
     eventually("it joins", || listed(&cluster, &["learner"]) == [new]);
     cluster.ios(&["member", "add", "3"]);

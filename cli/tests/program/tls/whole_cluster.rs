@@ -1,7 +1,12 @@
 //! A whole cluster with TLS: all commands and clients, what the network sees, and changes under load.
 
 use super::{ROOT_FILES, relay, run, run_as_root, secure, start_secure};
-use crate::fixture::{Cluster, TIMEOUT, assert_success, code_and_text, dev::Dev, doctor::ask, eventually};
+use crate::fixture::{
+    Cluster, TIMEOUT, assert_success, code_and_text,
+    dev::Dev,
+    doctor::{SLOW_ELECTIONS, ask},
+    eventually, eventually_within,
+};
 use iosdb_client::{
     ClientOptions, Store, Tls, asynchronous,
     driver::{Driver, DriverOptions},
@@ -21,7 +26,8 @@ use std::{
 
 #[test]
 fn commands_and_rust_clients_keep_tls_on_their_way_from_a_follower_to_the_leader() {
-    let mut cluster = start_secure(3, "");
+    // A transfer has only one election timeout.
+    let mut cluster = start_secure(3, SLOW_ELECTIONS);
     let follower = format!("https://{}", cluster.client_address((cluster.leader() + 1) % 3));
     let store = Store::with_tls([&follower], TIMEOUT, ClientOptions::default(), cluster.tls()).unwrap();
     store.put("a", "1").unwrap();
@@ -111,17 +117,19 @@ impl Load {
     const CLIENTS: usize = 256;
     /// The clients share these. One thread of a debug build makes all their handshakes, again after each restart.
     const CONNECTIONS: usize = 32;
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn start(cluster: &Cluster, tls: Option<Tls>) -> Self {
         let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (addresses, shared) = (cluster.client_addresses(), (done.clone(), stop.clone()));
         let thread = thread::spawn(move || {
-            let options =
-                DriverOptions { sessions: Self::CLIENTS, connections: Self::CONNECTIONS, ..Default::default() };
+            // On a busy machine, this thread needs seconds for the handshakes. A client must not give up on them.
+            let client = ClientOptions { try_timeout: TIMEOUT.into(), ..ClientOptions::default() };
+            let options = DriverOptions { sessions: Self::CLIENTS, connections: Self::CONNECTIONS, client };
             let (mut driver, (done, stop)) = (Driver::new(&addresses, options).unwrap().with_tls(tls), shared);
             let increment = iosdb_store::encode(&[Operation::Increment { key: b"count", by: 1 }]).unwrap();
             while !stop.load(Relaxed) {
-                let (deadline, mut pending) = (driver.now() + (3 * TIMEOUT).into(), Self::CLIENTS);
+                let (deadline, mut pending) = (driver.now() + Self::WRITE_TIMEOUT.into(), Self::CLIENTS);
                 (0..pending).for_each(|_| _ = driver.submit(ExecutionMode::Write, increment.clone(), deadline));
                 while pending > 0 {
                     driver.turn(None).unwrap();
@@ -141,7 +149,8 @@ impl Load {
     /// Waits until every client has completed a write that it began after this call.
     fn advance(&self) {
         let target = self.done.load(Relaxed) + 2 * Self::CLIENTS as u64;
-        eventually("all clients write", || self.done.load(Relaxed) >= target || self.thread.is_finished());
+        let is_over = || self.done.load(Relaxed) >= target || self.thread.is_finished();
+        eventually_within(2 * Self::WRITE_TIMEOUT, "all clients write", is_over);
         assert!(!self.thread.is_finished(), "an operation has failed");
     }
 

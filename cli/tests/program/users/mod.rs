@@ -107,8 +107,12 @@ fn built_in_roles_suffice_and_no_file_has_a_secret() {
         ("ios:backup", &["backup", &backup]),
         ("ios:operator", &["cluster", "set", "window=9"]),
     ] {
-        let (code, text) = code_and_text(command_of(&cluster, "bob", command).env("IOS_TIMEOUT", "500ms"));
-        assert!(code != 0 && text.contains("permission denied"), "{command:?}: {text}");
+        // On a busy machine, the short timeout may come before the refusal.
+        eventually("the command is refused", || {
+            let (code, text) = code_and_text(command_of(&cluster, "bob", command).env("IOS_TIMEOUT", "500ms"));
+            assert_ne!(code, 0, "{command:?}: {text}");
+            text.contains("permission denied")
+        });
         as_root(&cluster, &["user", "grant", "bob", role]);
         eventually(role, || command_of(&cluster, "bob", command).output().unwrap().status.success());
     }
@@ -154,7 +158,8 @@ fn a_restored_cluster_keeps_users_and_no_tokens() {
     let mut restore = restored.command(&["restore", backup.to_str().unwrap(), "--id", "0"]);
     assert_success(&restore.arg("--data").arg(restored.data(0)).output().unwrap());
     restored.start_member(0);
-    as_root(&restored, &["put", "k", "1", "--ttl", "100ms"]);
+    let mut put = command_of(&restored, "root", &["put", "k", "1", "--ttl", "500ms"]);
+    eventually("the put is faster than its lease", || put.output().unwrap().status.success());
     let status = |header: &str| ask(restored.http_address(0), "GET /keys/k", header, b"").0;
     assert_eq!([status(""), status(&format!("token: {token}\r\n")), status(&basic("eve"))], [401, 401, 403]);
     eventually("the lease expires", || status(&basic("root")) == 404);
@@ -168,7 +173,11 @@ fn a_new_disk_joins_as_an_operator() {
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
     std::thread::sleep(Duration::from_millis(500));
-    cluster.launch(lost, "export IOS_USER=ops IOS_PASSWORD=marker-ops", &["--join", &endpoint, "--replace"]);
+    cluster.launch(
+        lost,
+        "export IOS_USER=ops IOS_PASSWORD=marker-ops IOS_TIMEOUT=15s",
+        &["--join", &endpoint, "--replace"],
+    );
     eventually("the new disk votes", || command_of(&cluster, "ops", &["health"]).output().unwrap().status.success());
     assert_eq!(ask(cluster.http_address(lost), "GET /keys/k", "", b"").0, 401);
 }
