@@ -113,8 +113,12 @@ pub fn with_advice(mut error: CommandError) -> CommandError {
 
 /// Fails if the error at every endpoint [is permanent](is_permanent).
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
+    check_ports_within(endpoints, PROBE_TIMEOUT)
+}
+
+fn check_ports_within(endpoints: &[String], timeout: Span) -> Result<(), CommandError> {
     let wrong_port_error = |endpoint: &String| {
-        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
+        let answer = ask(at(endpoint.as_str()), &ClientRequest::new(0, Body::Members), timeout);
         let error = std::io::Error::from(answer.err()?).to_string();
         let separator = if error.starts_with(WRONG_PORT) { " is" } else { ":" };
         is_permanent(&error).then(|| format!("{endpoint}{separator} {error}"))
@@ -205,9 +209,11 @@ impl Connection {
                 Some(outcome) => break outcome,
                 None => self.client.turn(None).map_err(|error| CommandError::system("wait for an answer", error))?,
             }
+            // The check is made only once, so it must leave a busy member the time for a handshake.
+            let probe_timeout = Span(self.timeout.0 / 4).clamp(PROBE_TIMEOUT, Span::secs(3));
             if self.client.connection_errors().any(|(_, error)| is_permanent(error))
                 && !std::mem::replace(&mut self.are_ports_checked, true)
-                && let Err(error) = check_ports(&self.endpoints)
+                && let Err(error) = check_ports_within(&self.endpoints, probe_timeout)
             {
                 // The driver is replaced to discard the pending operation. Otherwise the operation would be sent later,
                 // when the interactive client continues.
