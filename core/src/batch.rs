@@ -563,7 +563,7 @@ mod tests {
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// One change for each level.
+    /// A change of the first level, and one of the newest.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
@@ -573,7 +573,7 @@ mod tests {
 
     #[test]
     fn change_round_trips_and_has_no_commands() {
-        for (content, level) in changes().into_iter().zip(1..) {
+        for (content, level) in changes().into_iter().zip([level::FIRST_LEVEL, level::NEWEST_LEVEL]) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.as_change(), Some(content));
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));

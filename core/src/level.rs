@@ -3,7 +3,8 @@
 //! | level | adds |
 //! | ---: | --- |
 //! | 1 | everything else that this program does |
-//! | 2 | users and roles, and the owners of sessions and leases |
+//! | 2 | nothing |
+//! | 3 | users and roles, and the owners of sessions and leases |
 //!
 //! Each member announces in its `Hello` the highest level that its program supports. A leader proposes an entry above
 //! the cluster's level only if every member known to the leader supports the entry's level. A
@@ -22,6 +23,6 @@
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;
 /// The level from which the store has users and roles.
-pub const USERS_LEVEL: u32 = 2;
+pub const USERS_LEVEL: u32 = 3;
 /// The highest level that this program supports.
-pub const NEWEST_LEVEL: u32 = 2;
+pub const NEWEST_LEVEL: u32 = 3;

@@ -23,7 +23,7 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
 /// A token ends this long after it was issued or renewed, in log time.
 pub const TOKEN_TTL: Span = Span::secs(600);
 /// Why a member refuses these requests while older programs may be in its cluster.
-pub const NEEDS_UPGRADE: &str = "users need a cluster of level 2; `ios cluster upgrade` raises the level";
+pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
 /// The limit for the number of users, and for that of roles.
 pub(crate) const NAMES_MAX: usize = 4096;

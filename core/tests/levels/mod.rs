@@ -5,15 +5,17 @@
 //! and run the tests with `UPDATE_EXPECT=1`.
 
 mod recording;
+mod users;
 
 use iosdb_core::{
     Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, Input, NodeId, NodeStep, OpenError, Options,
-    Output, RamCluster, RamDisk, Span, StepObserver,
+    Output, RamCluster, RamDisk, Span, StepObserver, USERS_LEVEL,
     message::{Admin, ClientRequest, PeerMessage},
 };
 use iosdb_store::Store;
 
-const DIRECTORIES: [(u32, &str); 2] = [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt"))];
+const DIRECTORIES: [(u32, &str); 3] =
+    [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt")), (3, include_str!("level-3.txt"))];
 
 /// Parses the text form of a data directory.
 fn parse_directory(text: &str) -> RamDisk {
@@ -105,6 +107,9 @@ fn data_directories_of_all_levels_open() {
         let expected = [Some(b"4".to_vec()), Some(b"2".to_vec()), Some(b"3".to_vec()), None];
         assert_eq!([b"a", b"b", b"c", b"d"].map(|key| value(key)), expected, "level {level}");
         assert_eq!((node.roster().level, node.configuration().window()), (level, 7));
+        if level >= USERS_LEVEL {
+            users::check(&mut cluster);
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Writes the data directory of a new level.
 
 use super::*;
-use iosdb_core::{Addresses, Index, ReadDisk, Sequence, message::Body};
+use iosdb_core::{Addresses, ReadDisk, Sequence, message::Body};
 use iosdb_store::Operation;
 
 /// The text form of a new data directory. It contains a snapshot, configuration changes before and after the snapshot,
-/// and the keys that the tests expect.
+/// and the keys and users that the tests expect.
 pub fn directory(level: u32) -> String {
     let mut cluster = cluster(None);
     restart(&mut cluster, level).unwrap();
@@ -14,12 +14,13 @@ pub fn directory(level: u32) -> String {
         let payload = iosdb_store::encode(&[Operation::put(key.as_bytes(), value.as_bytes())]).unwrap();
         let (sequence, acked) = (Sequence(sequence), Sequence(0));
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
+            .by(users::caller("root"))
     };
     let change = |cluster: &Cluster, window| {
         let mut change = Change { level, ..cluster.node(N0).unwrap().roster().as_change() };
         change.draft.window = window;
         change.addresses = vec![Addresses { client: Some(format!("n0:{window}")), ..Addresses::default() }];
-        ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change), force: false })
+        ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change), force: false }).by(users::caller("root"))
     };
     let execute = |cluster: &mut Cluster, request| {
         cluster.request(N0, request);
@@ -29,7 +30,10 @@ pub fn directory(level: u32) -> String {
     execute(&mut cluster, put(2, "b", "2"));
     let request = change(&cluster, 5);
     execute(&mut cluster, request);
-    execute(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above: Index(4) }));
+    users::add(&mut cluster);
+    let above = cluster.node(N0).unwrap().applied();
+    execute(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above }).by(users::caller("root")));
+    users::change(&mut cluster);
     execute(&mut cluster, put(3, "c", "3"));
     let request = change(&cluster, 7);
     execute(&mut cluster, request);

@@ -582,7 +582,7 @@ pub(super) mod tests {
         "lease=off",
         "replace n",
         "upgrades=on",
-        "level=2",
+        "level=3",
         "spares=",
         "members n",
         "bandwidth=",
