@@ -97,6 +97,6 @@ impl<S: Service> Iterator for Restoration<S> {
                 return write_action;
             }
         }
-        self.formatter.take().map(RestoreFormatter::finish)
+        self.formatter.take().map(|formatter| formatter.finish(self.machine.level()))
     }
 }

@@ -74,7 +74,8 @@ impl RestoreFormatter {
     }
 
     /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
-    pub fn finish(self) -> DiskAction {
-        identity::create(self.identity, Some(self.draft.seal()))
+    /// `level` is the one that a program needs to read the snapshot.
+    pub fn finish(self, level: u32) -> DiskAction {
+        identity::create(self.identity, Some(self.draft.seal()), level)
     }
 }

@@ -21,7 +21,6 @@ use super::{
 use crate::{
     ids::{Epoch, Incarnation, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
-    level,
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
@@ -48,7 +47,7 @@ pub(super) struct StoredIdentity {
     pub(super) oldest_segment: u64,
     /// The valid snapshot, which replaces everything up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
-    /// The highest [level] of any data that might be in the directory.
+    /// The highest [level](crate::level) of any data that might be in the directory.
     pub(super) level: u32,
 }
 
@@ -66,18 +65,11 @@ impl StoredIdentity {
 }
 
 /// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
-/// holds the backup's state and must be durable.
-pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
+/// holds the backup's state and must be durable. Programs below `level` refuse the directory.
+pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>, level: u32) -> DiskAction {
     let slot = block::encode(
         MAGIC,
-        &StoredIdentity {
-            counter: 1,
-            identity,
-            newest_segment: 0,
-            oldest_segment: 1,
-            snapshot,
-            level: level::FIRST_LEVEL,
-        },
+        &StoredIdentity { counter: 1, identity, newest_segment: 0, oldest_segment: 1, snapshot, level },
     );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }

@@ -300,7 +300,7 @@ fn format_actions(
 ) -> Vec<DiskAction> {
     let (incarnation, promised) = (Incarnation(0), View::ZERO);
     let identity = Identity { node, nonce, incarnation, promised, genesis, bootstrapped, entered: None };
-    Vec::from([identity::create(identity, None)])
+    Vec::from([identity::create(identity, None, crate::FIRST_LEVEL)])
 }
 
 /// The state of a disk that has no space left.

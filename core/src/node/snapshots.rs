@@ -145,7 +145,7 @@ impl<S: Service> Node<S> {
             is_valid = self.restored.is_some();
             if let Some((machine, history)) = &self.restored {
                 self.started_snapshot_revision = machine.revision();
-                self.journal.require_level(history.level());
+                self.journal.require_level(history.level().max(machine.level()));
                 self.journal.seal_snapshot();
             }
         }

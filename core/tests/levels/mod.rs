@@ -10,7 +10,10 @@ mod users;
 use iosdb_core::{
     Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, Input, NodeId, NodeStep, OpenError, Options,
     Output, RamCluster, RamDisk, Span, StepObserver, USERS_LEVEL,
+    backup::{Restoration, RestoredLeases},
+    journal,
     message::{Admin, ClientRequest, PeerMessage},
+    service::Machine,
 };
 use iosdb_store::Store;
 
@@ -141,6 +144,30 @@ fn downgrade_works_until_level_is_raised() {
         let at = written.iter().position(is_change).expect("the change is written");
         assert_eq!(written[..at].iter().filter(|action| level_of(action) == Some(new)).count(), 2);
         assert_eq!(restart(&mut cluster, old).err(), Some(OpenError::Level(new)));
+    }
+}
+
+#[test]
+fn older_programs_refuse_directories_that_are_restored_with_users() {
+    for (level, text) in DIRECTORIES {
+        let mut cluster = cluster(Some(text));
+        restart(&mut cluster, level).unwrap();
+        let state = Machine::new(cluster.node(N0).unwrap().service().clone(), genesis().session_ttl());
+        cluster.stop(N0);
+        cluster.replace_disk(N0, Restoration::new(N0, &genesis(), state, RestoredLeases::Keep, 1).unwrap());
+        let refusal = (level >= USERS_LEVEL).then_some(OpenError::Level(USERS_LEVEL));
+        assert_eq!(restart(&mut cluster, USERS_LEVEL - 1).err(), refusal);
+        restart(&mut cluster, USERS_LEVEL).unwrap();
+
+        // A new member gets the users with a snapshot.
+        let (id, bootstrap) = (NodeId(1), cluster.node(N0).unwrap().roster().bootstrapped.unwrap());
+        cluster.replace_disk(id, journal::format_to_join(id, 2, &genesis(), bootstrap).unwrap());
+        cluster.start(id).unwrap();
+        cluster.run_for(Span::secs(3));
+        assert_eq!(cluster.node(id).unwrap().service().len(), 3);
+        cluster.stop(id);
+        cluster.options.level = USERS_LEVEL - 1;
+        assert_eq!(cluster.start(id).err(), refusal);
     }
 }
 

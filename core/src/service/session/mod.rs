@@ -55,6 +55,7 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
+    level::{FIRST_LEVEL, USERS_LEVEL},
     limits::{Limit, Limits},
     message::Refusal,
     rights::{Action, Denial},
@@ -392,6 +393,12 @@ impl<S: Service> Machine<S> {
     /// Whether the state comes from a backup, and how its cluster has started.
     pub fn origin(&self) -> Origin {
         self.origin
+    }
+
+    /// The [level](crate::level) that a program needs to read this state. A restored cluster has the first level, but
+    /// may have the users of its backup.
+    pub(crate) fn level(&self) -> u32 {
+        if self.service.auth_status().revision > 0 { USERS_LEVEL } else { FIRST_LEVEL }
     }
 
     /// The service's revision.
