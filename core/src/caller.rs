@@ -199,6 +199,11 @@ impl<'a> CallerRef<'a> {
         kind == MEMBER || kind & RELAYED != 0
     }
 
+    /// Whether both callers have proved the same, so that one may get the replies of the other.
+    pub(crate) fn has_same_principal(self, other: CallerRef<'_>) -> bool {
+        self.kind() == other.kind()
+    }
+
     /// The first byte of the principal, or 0 for nobody, and the other bytes.
     fn kind(self) -> (u8, &'a [u8]) {
         match self.parts()[1] {

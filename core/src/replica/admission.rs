@@ -304,11 +304,14 @@ impl Backlog {
     }
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
-    /// attempt, or `None` if that attempt is no longer queued.
+    /// attempt, or `None` if that attempt is no longer queued, or is that of another user.
     pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queues = [&mut self.urgent, &mut self.ordinary];
         let queued = queues.into_iter().find_map(|queue| queue.find_mut(&number, |queued| queued.number))?;
+        if !queued.request.caller.borrowed().has_same_principal(request.caller.borrowed()) {
+            return None;
+        }
         queued.request.deadline = request.deadline;
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
     }

@@ -10,7 +10,8 @@
 //!
 //! # One copy in the log
 //! If a repeated write is already queued or proposed, it is not queued again: the new attempt replaces the old one,
-//! whose outcome is then unknown.
+//! whose outcome is then unknown. That needs the same user. The owner of a session is checked only for the copy in the
+//! log, so a copy from another user would otherwise get the owner's reply.
 //!
 //! A large write that was executed already is proposed without its payload, to fetch the reply from its session. That
 //! is safe because a session never treats an executed sequence number as new. Both measures only save bytes:
@@ -75,9 +76,11 @@ enum Throttle {
 }
 
 /// A proposed batch that is not executed yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct ProposedBatch {
     index: Index,
+    /// It has the callers of the commands.
+    batch: Batch,
     digest: Digest,
     /// Number of commands in the batch.
     count: usize,
@@ -163,10 +166,8 @@ impl RequestQueue {
     #[inline]
     pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
-        let old = match self.backlog.replace_with_retry(write, request) {
-            Some(old) => old,
-            None => self.take_over_proposal(turn, write, request.waiter),
-        };
+        let queued = self.backlog.replace_with_retry(write, request);
+        let Some(old) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
         // A client cannot tell two answers on one connection apart, so one answer serves both attempts.
         if old.connection().is_none() || old.connection() != request.waiter.connection() {
             refuse(turn, old, Refusal::Deposed { leader: Some(me) });
@@ -175,18 +176,20 @@ impl RequestQueue {
     }
 
     #[cold]
-    fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, waiter: Waiter) -> Waiter {
-        let position = self.waiters.iter().position(|waiter| waiter.write() == Some(write));
-        let position = position.expect("a write that is not queued any more is proposed");
-        let mut at = position;
-        for ProposedBatch { index, digest, count, .. } in &self.proposed_batches {
-            if at < *count {
-                forwarding::report_positions(turn, (*index, *digest), at as u32, [&waiter].into_iter());
-                break;
+    fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, request: &Request) -> Option<Waiter> {
+        let mut first = 0;
+        for ProposedBatch { index, batch, digest, count, .. } in &self.proposed_batches {
+            let is_own = |at| {
+                let (caller, _) = batch.commands_with_callers().nth(at).expect("each waiter has a command");
+                caller.has_same_principal(request.caller.borrowed())
+            };
+            if let Some(at) = (0..*count).find(|at| self.waiters[first + at].write() == Some(write) && is_own(*at)) {
+                forwarding::report_positions(turn, (*index, *digest), at as u32, [&request.waiter].into_iter());
+                return Some(core::mem::replace(&mut self.waiters[first + at], request.waiter));
             }
-            at -= count;
+            first += count;
         }
-        core::mem::replace(&mut self.waiters[position], waiter)
+        None
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
@@ -233,6 +236,7 @@ impl RequestQueue {
         self.durable = self.durable.min(index.minus(1));
         self.proposed_batches.push_back(ProposedBatch {
             index,
+            batch: batch.clone(),
             digest,
             count,
             first_arrival,

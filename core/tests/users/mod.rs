@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Change, Configuration, ConfigurationDraft, Index, NodeId, NodeStep, Note, Options, Output, Participant,
-    RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
+    Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, NodeId, NodeStep, Note, Options,
+    Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Denial, UserLimits},
     service::Service,
@@ -113,6 +113,20 @@ fn every_member_gives_the_verdict_of_the_last_change() {
         world.cluster.nodes().for_each(|node| node.service().audit().unwrap());
     }
     assert!(world.cluster.observer.0.iter().all(|count| *count > 2), "{:?}", world.cluster.observer.0);
+}
+
+#[test]
+fn a_copy_of_a_pending_write_gets_no_reply_of_another_user() {
+    for is_proposed in [false, true] {
+        let mut world = World::new();
+        let (session, payload) = (world.register(N0, "root"), encode(&[Operation::get(b"secret")]).unwrap());
+        let write = Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+        let request = ClientRequest::new(1, write.clone()).by(Caller::ANONYMOUS.with_user("root").unwrap());
+        world.cluster.defers_end_of_turn = !is_proposed;
+        world.cluster.step(N0, Input::Client { connection: ConnectionId(2), request });
+        world.cluster.defers_end_of_turn = false;
+        assert_eq!(world.ask(N0, "ada", write).err(), Some(Refusal::Expired));
+    }
 }
 
 #[test]
