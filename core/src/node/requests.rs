@@ -328,6 +328,11 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
             RequestKey::Tag(_) => &mut latencies.sessions,
         };
         kind.record(turn.now.since(at));
+        // The gateway has sent this session command just before authentication was on. Its retry is the member's own.
+        let answer = match (request, answer) {
+            (RequestKey::Tag(_), CommandResult::Denied(_)) if connection.is_local() => CommandResult::Overloaded,
+            (_, answer) => answer,
+        };
         Output::put(turn.out, || Output::Reply { connection, response: respond(request, answer) });
     }
 }
