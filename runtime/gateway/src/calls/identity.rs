@@ -194,7 +194,9 @@ impl Call {
         {
             return Ok(self.caller_as(Some((&cached.user, cached.version))));
         }
-        let found = self.read_as_member(AuthRequest::ShowToken { hash }, index > applied).await?;
+        // A member that is behind the token must not judge it by its own state, even if it cannot reach a leader.
+        let mode = if index > applied { LINEARIZABLE } else { STALE };
+        let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
         let Ok(AuthReply::Token { user, version, end }) = found else { return Ok(self.caller.rejected()) };
         if end.since(now) < Span(TOKEN_TTL.0 / 2 + CACHE_TTL.0) {
             let deadline = self.now() + super::REQUEST_TIMEOUT;
