@@ -82,6 +82,9 @@ oracles! {
     /// Every reply of the store, every refusal for its quota or an alarm, and the state of every member agree with a
     /// naive model that executes the same log.
     Model = "model",
+    /// Nothing is executed, read or delivered without the right at that point of the log, and nothing is denied with
+    /// it. A session and a lease serve only their owner, and a token is valid at every member.
+    Rights = "rights",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability",

@@ -89,8 +89,8 @@ methods! {
     "/v3electionpb.Election/Observe": STORE => stream(elections::observe),
     "/v3electionpb.Election/Resign": STORE => unary(elections::resign),
     // The simulator calls all methods above this line.
-    "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
     "/etcdserverpb.Auth/Authenticate": ANYONE => unary(auth::authenticate),
+    "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
     "/etcdserverpb.Auth/UserAdd": ROOT => unary(auth::add_user),
     "/etcdserverpb.Auth/UserGet": STORE => unary(auth::user),
     "/etcdserverpb.Auth/UserList": ROOT => unary(auth::users),

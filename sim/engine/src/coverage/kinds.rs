@@ -10,9 +10,11 @@ use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown, Thrifty,
     client::ClientInput,
     message::{Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
+    rights::Denial,
 };
 use iosdb_store::{
     ExecutionError, Keys, Operation, OperationReply, Part, PutLease, Relation, SortBy, Target,
+    auth::AuthRequest,
     recipes::{RecipeInput, Report},
 };
 
@@ -56,7 +58,7 @@ kinds! {
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // its predecessor has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
-    // A driver handles a login, and simulated clusters have no users.
+    // A driver handles a login, so no node sees one.
     Body {
         Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
     } never { Login };
@@ -67,16 +69,22 @@ kinds! {
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
-        NoChange Full Alarm
-    } never { Denied RateLimited TooManyWatches };
+        NoChange Full Alarm Denied
+    } never { RateLimited TooManyWatches };
+    Denial { NoUser Credentials Forbidden };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The store never gives the `never` answers while replies stay below their size limit.
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     Operation<'_> {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Compact RaiseRevision
-        AllowRewrites AllowLarge Alarm
-    } never { Auth };
+        AllowRewrites AllowLarge Alarm Auth
+    };
+    // A token is renewed only after minutes.
+    AuthRequest<'_> {
+        Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
+        GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
+    } never { RenewToken SetLimits ShowLimits SetQuota Quotas };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };
@@ -91,8 +99,7 @@ kinds! {
         NestedTransaction GrantWithId GrantWithoutId ShowLeaseKeys LeasesFrom AlarmRaised AlarmCleared WatchPrevious
         WatchNoPuts WatchNoDeletes WatchStale
     };
-    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done }
-        never { Auth };
+    OperationReply<'_> { Found Written Deleted Number CreatedKey Branch Granted Refreshed Lease Leases Done Auth };
     // A member refuses a malformed request before it is proposed.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge

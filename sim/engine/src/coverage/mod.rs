@@ -149,6 +149,12 @@ marks! {
     ClaimGivenUp = "claim_given_up",
     /// The watch of a waiter or an observer ends, because the history is compacted.
     RecipeWatchCompacted = "recipe_watch_compacted",
+    /// A watch that a member has accepted ends, because its user has lost the right.
+    WatchLostRight = "watch_lost_right",
+    /// A request is denied, because its user was deleted or got a new password after the login.
+    LoginOutdated = "login_outdated",
+    /// A write in the session of another user is refused.
+    ForeignSessionRefused = "foreign_session_refused",
     /// An etcd call gets its reply as JSON.
     EtcdJson = "etcd_json",
     /// An etcd watch continues on a new stream.
@@ -190,8 +196,8 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// Simulated clusters have no users, so the last methods in the gateway's table, which manage them, are no goals.
-const CALLED_METHODS: usize = METHODS.len() - 15;
+/// The administrator is a native client, so the last methods in the gateway's table, which manage users, are no goals.
+const CALLED_METHODS: usize = METHODS.len() - 14;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();

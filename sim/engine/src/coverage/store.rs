@@ -92,8 +92,8 @@ impl Coverage {
             | Operation::Compact { revision: _ }
             | Operation::RaiseRevision { revision: _ }
             | Operation::AllowLarge
-            | Operation::Auth(_)
             | Operation::AllowRewrites => {}
+            Operation::Auth(request) => self.record_variant(&request),
         }
     }
 

@@ -53,6 +53,8 @@ pub(crate) enum Substream {
     Claims,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
+    /// Whether clients have users.
+    Users,
 }
 
 /// Draws integers from one random sequence.

@@ -26,6 +26,7 @@ mod rare;
 mod repairs;
 mod single_faults;
 mod spared_core;
+mod users;
 
 use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Scenario, Workload};
 use changes::changes;
@@ -98,7 +99,8 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             }
             // After a load, the bounds of the oracles of progress depend on the backlog, not on election timeouts.
             let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
-            scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load;
+            // A denied write would count as the end of a failover.
+            scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
             scenario
         }
         Profile::Beyond => {
@@ -140,6 +142,7 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
     if substream.one_in(3) {
         lowered_limits::lower_limits(&mut substream, &mut scenario);
     }
+    users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
     scenario
 }
 
@@ -583,6 +586,7 @@ pub(super) mod tests {
         "replace n",
         "upgrades=on",
         "level=3",
+        "users=on",
         "spares=",
         "members n",
         "bandwidth=",

@@ -217,6 +217,9 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas are above 100% together".into())?;
     require(!workload.alarms || workload.lockers == 0, || "an alarm would make the lockers fail".into())?;
+    require(!workload.users || workload.lockers.max(workload.bank_clients) == 0, || {
+        "a denial would make the lockers and bank clients fail".into()
+    })?;
     etcd_clients(scenario)?;
     time(workload.lease)?;
     range("think", workload.think)

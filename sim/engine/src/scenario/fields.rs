@@ -336,6 +336,7 @@ record! { Workload {
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "alarms" => alarms;
+    "users" => users;
     "etcd_clients" => etcd.clients;
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;

@@ -186,6 +186,9 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
+    /// Whether the first client turns authentication on, and changes the rights of the others. That needs a restored
+    /// cluster, whose backup then has users, or a change to the level of users.
+    pub users: bool,
     pub etcd: EtcdWorkload,
 }
 
@@ -261,6 +264,7 @@ impl Default for Workload {
             bank_clients: 0,
             random_clients: 0,
             alarms: false,
+            users: false,
             etcd: EtcdWorkload::default(),
         }
     }

@@ -3,9 +3,10 @@
 //! The model does not know the limit on the number of alarms, because a simulated store has far fewer.
 
 use super::{Change, Entry, Lease, State, StoreModel};
-use iosdb_core::{LeaseId, Span};
+use iosdb_core::{Index, LeaseId, Span};
 use iosdb_store::{
-    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, encode_list,
+    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, auth::AuthReply,
+    encode_list,
 };
 use std::rc::Rc;
 
@@ -26,6 +27,9 @@ pub(super) struct Execution<'a> {
     pub changes: Vec<Change>,
     /// The lease id derived from the request's position in the log; `None` for a read, which has no position.
     pub first_lease_id: Option<u64>,
+    pub index: Index,
+    /// The owner of the leases that the request grants.
+    pub user: Option<u64>,
     operation_count: u32,
     may_rewrite: bool,
     /// Set by `AllowLarge`: the additional keys that the request may visit.
@@ -44,6 +48,8 @@ impl<'a> Execution<'a> {
             state: before.clone(),
             changes: Vec::new(),
             first_lease_id: None,
+            index: Index::ZERO,
+            user: None,
             operation_count: 0,
             may_rewrite: false,
             large_visits: None,
@@ -115,7 +121,10 @@ impl<'a> Execution<'a> {
             Operation::AllowLarge => {
                 _ = self.large_visits.get_or_insert(self.model.limits.key_passes * self.state.entries.0.len())
             }
-            Operation::Auth(_) => unreachable!("the clients of the model have no users"),
+            Operation::Auth(request) => {
+                let reply = Rc::make_mut(&mut self.state.users).execute(request, self.index, self.state.log_time);
+                return Ok([vec![12], encode_list(&[reply.unwrap_or_else(AuthReply::Failed)])].concat());
+            }
             Operation::Alarm { alarm, is_active: true } => _ = self.state.alarms.insert(alarm),
             Operation::Alarm { alarm, is_active: false } => _ = self.state.alarms.remove(&alarm),
         }
@@ -265,18 +274,18 @@ impl<'a> Execution<'a> {
             *next_lease_id = next_lease_id.map(|_| id.0 + 1);
         }
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
-        leases.insert(id, Lease { ttl, end: *log_time + ttl });
+        leases.insert(id, Lease { ttl, end: *log_time + ttl, owner: self.user });
         Ok(tagged_numbers(7, &[id.0, ttl.0]))
     }
 
     fn refresh(&mut self, id: LeaseId) -> Span {
-        let Ok(Lease { ttl, .. }) = self.lease(id) else { return Span::ZERO };
-        self.state.leases.insert(id, Lease { ttl, end: self.state.log_time + ttl });
+        let Ok(Lease { ttl, owner, .. }) = self.lease(id) else { return Span::ZERO };
+        self.state.leases.insert(id, Lease { ttl, end: self.state.log_time + ttl, owner });
         ttl
     }
 
     fn show_lease(&mut self, id: LeaseId, with_keys: bool) -> Outcome {
-        let Lease { ttl, end } = self.lease(id)?;
+        let Lease { ttl, end, .. } = self.lease(id)?;
         let mut keys = Vec::new();
         let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).filter(|_| with_keys).cloned().collect();
         for entry in attached {

@@ -10,11 +10,13 @@ mod random_requests;
 mod reads;
 #[cfg(test)]
 mod tests;
+mod users;
 
 pub use random_requests::{RandomRequests, is_random_key, random_key};
+pub use users::Users;
 
 use execution::Execution;
-use iosdb_core::{Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
+use iosdb_core::{CallerRef, Index, LeaseId, Revision, Span, Time, message::Alarm, service::Service};
 use iosdb_store::{
     Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
 };
@@ -51,6 +53,7 @@ struct Entries(Rc<Vec<Rc<Entry>>>);
 struct Lease {
     ttl: Span,
     end: Time,
+    owner: Option<u64>,
 }
 
 /// The store at one point of the log.
@@ -65,6 +68,7 @@ pub struct State {
     /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
     next_lease_id: Option<u64>,
     pub alarms: BTreeSet<Alarm>,
+    pub users: Rc<Users>,
 }
 
 #[derive(Clone, Debug)]
@@ -148,6 +152,9 @@ impl State {
                 "its revision, oldest revision, size, next expiry and alarms are {found:?}, not {expected:?}"
             ));
         }
+        if store.auth_status() != self.users.status {
+            return Some(format!("its users are at {:?}, not {:?}", store.auth_status(), self.users.status));
+        }
         let expected = || self.entries.0.iter().map(|entry| entry.pair());
         let text = |pairs: Vec<Pair<'_>>| format!("{pairs:?}");
         (!store.iter().eq(expected()))
@@ -225,8 +232,14 @@ impl StoreModel {
 
     /// Executes the request at this position of the batch at `index`, and returns the reply.
     pub fn write(&mut self, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
+        self.write_as(CallerRef::default(), index, position, request)
+    }
+
+    /// Like [`StoreModel::write`], for a caller whose rights are checked already.
+    pub fn write_as(&mut self, caller: CallerRef<'_>, index: Index, position: u32, request: &[u8]) -> Vec<u8> {
         let mut execution = Execution::new(self, &self.state);
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
+        (execution.index, execution.user) = (index, self.state.user_id(caller));
         let (reply, takes_effect) = execution.answer(request);
         if takes_effect {
             self.commit(execution.finish());

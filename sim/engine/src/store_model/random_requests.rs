@@ -57,6 +57,27 @@ impl RandomRequests<'_> {
         }
     }
 
+    /// A request whose rights depend on one operation, which may be at any depth and in either branch. In a longer
+    /// request, a denial of one operation hides a missing check of another.
+    pub fn single_operation(&mut self) -> Vec<u8> {
+        let leases: Vec<LeaseId> = LEASES.into_iter().filter(|lease| self.state.leases.contains_key(lease)).collect();
+        match self.random.below(6) {
+            0 if leases.is_empty() => {
+                return encode_list(&[Operation::Grant { lease: LEASES[0], ttl: Span::millis(TTL_MAX_MS) }]);
+            }
+            0 => return encode_list(&[Operation::ShowLease { lease: *self.random.pick(&leases), keys: true }]),
+            _ => {}
+        }
+        let operations = self.operations(1, DEPTH_MAX, true);
+        let mut request = encode_list(&Vec::from_iter(List::<Operation<'_>>::new(&operations).items().next()));
+        for _ in 0..self.random.below(u64::from(DEPTH_MAX) + 1) {
+            let (inner, empty) = (List::new(&request), List::new(&[]));
+            let (then, otherwise) = if self.one_in(2) { (inner, empty) } else { (empty, inner) };
+            request = encode_list(&[Operation::If { compares: List::new(&[]), then, otherwise }]);
+        }
+        request
+    }
+
     fn one_in(&mut self, count: u64) -> bool {
         self.random.below(count) == 0
     }

@@ -1,12 +1,12 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
-use super::World;
+use super::{World, users::SETUP};
 use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
-    Configuration, DiskAction, DiskNonce, Input, NodeId,
+    CallerRef, Configuration, DiskAction, DiskNonce, Index, Input, NodeId, Time, USERS_LEVEL,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
-    service::{Machine, Service},
+    service::{ApplyContext, Machine, Service},
 };
 
 impl World {
@@ -30,11 +30,20 @@ impl World {
         }
     }
 
-    /// Creates the backup that the cluster starts from: the state of an empty service. Tells the ghost the index at
-    /// which the cluster continues.
+    /// Creates the backup that the cluster starts from: the state of an empty service, with users if the run has any.
+    /// Tells the ghost the index at which the cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
-        let state = self.initial_state(configuration);
+        let (mut service, setup) = (self.empty_service(), SETUP.map(|request| request.to_bytes()));
+        if self.scenario.workload.users {
+            service.set_level(USERS_LEVEL);
+            let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+            setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));
+        }
+        let state = self.state_of(service, configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
+        if self.scenario.workload.users {
+            self.model_check.begin_with(restored.applied(), &setup);
+        }
         self.ghost().begin_from_backup(restored.applied(), restored.log_time(), restored.state_hash());
         state
     }
@@ -58,7 +67,10 @@ impl World {
 
     /// The state of a new cluster.
     pub(super) fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
-        let mut service = self.empty_service();
+        self.state_of(self.empty_service(), configuration)
+    }
+
+    fn state_of(&self, mut service: AnyService, configuration: &Configuration) -> Machine<AnyService> {
         service.configure(configuration);
         Machine::new(service, configuration.session_ttl()).with_limits(self.scenario.cluster.options.limits)
     }

@@ -1,14 +1,14 @@
 //! The callers (client identities) of simulated writes, and the check that each write keeps its caller through
 //! forwarding, retries and restarts.
 //!
-//! The caller is a function of session and sequence number. So one session has several callers, as in the gateway, and
-//! the check needs no state.
+//! In a run without users, the caller is a function of session and sequence number. So one session has several callers,
+//! as in the gateway.
 
-use super::World;
+use super::{World, client_driver::OPERATOR, model_check::WriteKey, users};
 use crate::oracle::Oracle;
 use iosdb_core::{
-    Batch, Caller, Command, Input, NodeId, Sequence, SessionId,
-    message::{Body, ClientRequest, PeerMessage},
+    Batch, Caller, CallerRef, Command, Input, NodeId, Sequence, SessionId,
+    message::{Body, PeerMessage},
 };
 use std::sync::LazyLock;
 
@@ -24,31 +24,42 @@ fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     &CALLERS[(number % CALLERS.len() as u64) as usize]
 }
 
-/// Sets the caller of a write that arrives at a member.
-pub(super) fn set_caller(mut input: Input) -> Input {
-    if let Input::Client {
-        request: ClientRequest { caller, body: Body::Write { session, sequence, .. }, .. }, ..
-    } = &mut input
-    {
-        *caller = caller_of(*session, *sequence).clone();
-    }
-    input
-}
-
-/// Finds the first write that no longer has its original caller, and describes it.
-fn wrong_caller(batch: &Batch) -> Option<String> {
+/// Finds the first write that has none of its original callers, and describes it. A member marks the callers of its
+/// gateway, so callers are compared by their parts.
+fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]) -> Option<String> {
+    let is_same = |one: CallerRef<'_>, other: CallerRef<'_>| {
+        let parts = |it| (CallerRef::principal(it), it.address(), it.program());
+        one == other || parts(one) == parts(other)
+    };
     batch.commands_with_callers().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };
-        let expected = caller_of(session, sequence).borrowed();
-        (found != expected)
-            .then(|| format!("write {sequence} of session {session} with the caller {found}, not {expected}"))
+        let expected = callers_of((session, sequence));
+        (!expected.iter().any(|caller| is_same(caller.borrowed(), found)))
+            .then(|| format!("write {sequence} of session {session} with the caller {found}, not {expected:?}"))
     })
 }
 
 impl World {
+    /// Sets the caller of a request that arrives at a member.
+    #[inline]
+    pub(super) fn set_caller(&mut self, input: &mut Input) {
+        let Input::Client { connection, request } = input else { return };
+        request.caller = match (self.scenario.workload.users, &request.body) {
+            (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
+            (true, _) if *connection == OPERATOR => users::certified(0),
+            (true, _) if !connection.is_local() => self.log_in(*connection),
+            _ => return,
+        };
+    }
+
     /// Checks the callers in the batches of a message. This suffices because the ghost checks by digest that members
     /// execute the same bytes.
     pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
+        let callers_of = |key @ (session, sequence): WriteKey| match self.scenario.workload.users {
+            true => self.model_check.writes.get(&key).map_or(&[][..], |write| &write.callers),
+            false => std::slice::from_ref(caller_of(session, sequence)),
+        };
+        let wrong_caller = |batch| wrong_caller(batch, callers_of);
         let mismatch = match message {
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }
@@ -76,9 +87,9 @@ mod tests {
                 caller.borrowed(),
                 &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
             );
-            wrong_caller(&batch.finish(Stamp::without_leader(Time::ZERO)))
+            wrong_caller(&batch.finish(Stamp::without_leader(Time::ZERO)), |_| &CALLERS[1..2])
         };
         assert_eq!(check(caller_of(session, sequence)), None);
-        assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not ada@10.0.0.1:4000 (ios)"));
+        assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not [ada@10.0.0.1:4000 (ios)]"));
     }
 }

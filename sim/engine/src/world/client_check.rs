@@ -11,7 +11,8 @@
 //! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. The oldest write
 //!   of a session may skip that wait once for each write that succeeds.
 //! - Suggestions of an election are at least `backoff_max` apart.
-//! - A session is neither kept alive nor abandoned early, and is closed only after the last operation.
+//! - A session is neither kept alive nor abandoned early, unless its user is denied. It is closed only after the last
+//!   operation.
 
 use iosdb_core::{
     Span, Time,
@@ -61,6 +62,7 @@ enum Answer {
     Done { tag: u64 },
     Written,
     Expired,
+    Denied,
     Refused { request: RequestKey, retry_after: Span },
     Other,
 }
@@ -136,6 +138,7 @@ impl ClientCheck {
             ClientResponse::Written { .. } => Answer::Written,
             ClientResponse::Refused { request, ref refusal } => match *refusal {
                 Refusal::Expired => Answer::Expired,
+                Refusal::Denied(_) => Answer::Denied,
                 Refusal::NotLeader { leader: Some(_) } | Refusal::Deposed { leader: Some(_) } => Answer::Other,
                 Refusal::Overloaded { retry_after } => Answer::Refused { request, retry_after },
                 _ => Answer::Refused { request, retry_after: Span::ZERO },
@@ -185,7 +188,8 @@ impl ClientCheck {
                 require(matches!(answer, Answer::Expired), "reports an expiry that no member has reported")?;
             }
             ClientOutput::Note(ClientNote::GaveUpSession { expired: false, .. }) => {
-                require(self.is_session_idle_for(now, 75), "abandons a session that cannot have expired")?;
+                let is_lost = matches!(answer, Answer::Denied) || self.is_session_idle_for(now, 75);
+                require(is_lost, "abandons a session that cannot have expired")?;
             }
             _ => {}
         }

@@ -35,6 +35,7 @@ use iosdb_core::{
     ConnectionId, Input, NodeId, NodeSet, Span,
     client::{
         Client, ClientInput, ClientNote, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome, WhyNotDone,
+        WhyUnknown,
     },
     message::{Body, ClientRequest, ReadMode, Refusal},
 };
@@ -614,7 +615,13 @@ impl World {
         }
         self.observe_completion(position, is_done);
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
-        self.after_operation(client_id, number, origin, is_done);
+        // A denial is the last word for a tenant. The oracle `rights` has checked it.
+        let is_denied = matches!(
+            outcome,
+            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_)) }
+                | Outcome::Unknown { why: WhyUnknown::Refused(Refusal::Denied(_)) }
+        );
+        self.after_operation(client_id, number, origin, is_done || is_denied && self.is_tenant(client_id));
     }
 
     /// Schedules whatever follows an operation, regardless of its outcome: plan lines, and the client's next operation.

@@ -6,7 +6,7 @@
 //! is rescheduled and does not count as an event.
 
 use super::{
-    Moment, World, callers,
+    Moment, World,
     client_driver::OPERATOR,
     disk::UnsyncedWrite,
     etcd::is_gateway,
@@ -213,7 +213,8 @@ impl World {
 
     /// Runs one step of a node and performs its outputs. `input_event` describes the input, so that plan lines
     /// can trigger on it after the step.
-    pub(super) fn step_node(&mut self, id: NodeId, input: Input, input_event: Option<ProtocolEvent>) {
+    pub(super) fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
+        self.set_caller(&mut input);
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
         let step_start = self.begin_model_step(id, &input);
@@ -227,7 +228,7 @@ impl World {
         }
         let options = &self.scenario.cluster.options;
         process.leader_contact.on_input(local_time, options, node, &input);
-        node.step(local_time, callers::set_caller(input), &mut outputs);
+        node.step(local_time, input, &mut outputs);
         let origin = node.origin();
         if let Err(problem) = process.leader_contact.check(local_time, options, &outputs) {
             self.report_violation(Oracle::Stability, format!("{id} {problem}"));

@@ -23,6 +23,7 @@
 //! | [`client`], `client_driver`, `client_check` | clients, the loop around one step of a client, and its check |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
 //! | `store_clients`, `model_check` | clients with any request of the store, and the comparison with its model |
+//! | `users`, `rights` | the users of clients, their administrator, and the oracle `rights` |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
@@ -86,11 +87,13 @@ pub mod process;
 mod rebuilding;
 mod requested_changes;
 mod resources;
+mod rights;
 mod silence;
 mod subject;
 mod store_clients;
 mod trace;
 pub mod trace_event;
+mod users;
 mod waiters;
 mod watches;
 
@@ -183,6 +186,7 @@ pub struct World {
     change_log: ChangeLog,
     claim_log: ClaimLog,
     model_check: ModelCheck,
+    rights: rights::Rights,
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
@@ -306,7 +310,7 @@ impl World {
             // Only the store can be watched, and only the store has a lock.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
-            workload.etcd = Default::default();
+            (workload.etcd, workload.users) = Default::default();
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;
@@ -329,7 +333,7 @@ impl World {
         self.claim_log = ClaimLog::default();
         self.model_check =
             ModelCheck::new(StoreModel::new(scenario.cluster.store_limits, scenario.cluster.quota_bytes));
-        self.etcd = etcd::Etcd::default();
+        (self.rights, self.etcd) = Default::default();
         self.backup = BackupCopy::default();
         (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();
         self.unsealed_recovery = None;

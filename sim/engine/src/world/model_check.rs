@@ -11,39 +11,43 @@
 //!   one of the states that it had during that step. The oracle `read` checks that this state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
-use super::World;
+use super::{World, etcd::is_gateway};
 use crate::{
     oracle::Oracle,
     store_model::{State, StoreModel},
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId, Time,
+    Batch, Caller, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId, Time,
     backup::Origin,
     message::{Body, ClientResponse, Refusal, RequestKey},
+    rights::Action,
 };
 use iosdb_store::{BriefReply, List, Operation, OperationReply, Reply};
 use std::collections::BTreeMap;
 
-type WriteKey = (SessionId, Sequence);
+pub type WriteKey = (SessionId, Sequence);
 
 #[derive(Debug)]
 pub struct ModelCheck {
     pub model: StoreModel,
-    /// The state after each batch, in the order of the log.
+    /// The state after each batch, in the order of the log. In runs with users, also the state before each request.
     states: Vec<(Index, State)>,
-    writes: BTreeMap<WriteKey, Write>,
+    pub writes: BTreeMap<WriteKey, Write>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
 }
 
 #[derive(Debug)]
-struct Write {
-    request: Bytes,
+pub struct Write {
+    pub request: Bytes,
+    /// The callers of its copies, and whether the first copy came from a gateway.
+    pub callers: Vec<Caller>,
+    is_relayed: bool,
     /// Whether the request has reached a member whose state allowed admitting it.
     is_admitted: bool,
     /// The revision and the reply of its execution.
-    result: Option<(Revision, Vec<u8>)>,
+    pub result: Option<(Revision, Vec<u8>)>,
 }
 
 /// A member's applied index before a step, and the write request that the step processes, if any.
@@ -65,6 +69,12 @@ impl ModelCheck {
         Self { model, states, writes: BTreeMap::new(), reads: BTreeMap::new() }
     }
 
+    /// Models a backup in which these requests have taken effect, and whose cluster continues after `index`.
+    pub fn begin_with(&mut self, index: Index, requests: &[Bytes]) {
+        requests.iter().for_each(|request| _ = self.model.write(index, 0, request));
+        self.states.push((index, self.model.state().clone()));
+    }
+
     fn last_index(&self) -> Index {
         self.states.last().expect("there is an initial state").0
     }
@@ -75,7 +85,7 @@ impl ModelCheck {
     }
 
     /// The states that a member passes through while its applied index moves from `one` to `other`, both included.
-    fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
+    pub fn states_during(&self, (one, other): (Index, Index)) -> impl Iterator<Item = &State> + Clone {
         let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;
         self.states[position(one.min(other))..=position(one.max(other))].iter().map(|(_, state)| state)
     }
@@ -88,10 +98,17 @@ impl World {
         let applied = self.applied(id);
         let Input::Client { connection, request } = input else { return StepStart { applied, write: None } };
         let mut write = None;
+        if self.scenario.workload.users {
+            self.rights.on_request(id, *connection, request, applied);
+        }
         match &request.body {
             Body::Write { session, sequence, payload, .. } => {
-                let new = || Write { request: payload.clone(), is_admitted: false, result: None };
-                self.model_check.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
+                let (callers, is_relayed) = (Vec::new(), is_gateway(*connection));
+                let new = || Write { request: payload.clone(), callers, is_relayed, is_admitted: false, result: None };
+                let entry = self.model_check.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
+                if !entry.callers.contains(&request.caller) {
+                    entry.callers.push(request.caller.clone());
+                }
             }
             Body::Read { payload, .. } => {
                 self.model_check.reads.insert((id, *connection, request.tag), payload.clone());
@@ -110,6 +127,9 @@ impl World {
         {
             self.report_violation(Oracle::Model, format!("{id} {}", with_readable_bytes(&text)));
         }
+        if self.scenario.workload.users {
+            self.check_rights(id, (start.applied, self.applied(id)), outputs);
+        }
         while let Some(limit) = self.model_check.model.reached_limits.get_mut().pop_first() {
             self.outcome.marks.record_limit(limit);
         }
@@ -118,8 +138,14 @@ impl World {
     fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {
         let applied_range = (start.applied, self.applied(id));
         if let Some(key) = start.write {
-            let request = &self.model_check.writes[&key].request;
-            let admits = |state: &State| self.model_check.model.refusal(state, request).is_none();
+            let Write { request, callers, .. } = &self.model_check.writes[&key];
+            let admits = |state: &State| match self.model_check.model.refusal(state, request) {
+                // A caller without the right must not learn whether his write fits into the quota.
+                Some(Refusal::Full { .. }) => {
+                    callers.iter().any(|caller| state.verdict(caller.borrowed(), Action::Request(request)).is_err())
+                }
+                refusal => refusal.is_none(),
+            };
             let is_admitted = self.model_check.states_during(applied_range).any(admits);
             self.model_check.writes.entry(key).and_modify(|write| write.is_admitted |= is_admitted);
         }
@@ -183,7 +209,18 @@ impl World {
             let Some(write) = writes.get_mut(key).filter(|write| write.is_admitted) else {
                 return Err(format!("executes request {sequence} of {session}, which no member was allowed to admit"));
             };
-            let reply = model.write(index, *position, &write.request);
+            if self.scenario.workload.users {
+                states.push((index, model.state().clone()));
+            }
+            let owned = Some(*session).filter(|_| !write.is_relayed);
+            let Some(caller) = self.rights.executor((model.state(), index), owned, &write.callers, &write.request)
+            else {
+                let (request, callers) = (List::<Operation<'_>>::new(&write.request), &write.callers);
+                let text = format!("{id} executes {request:?} at {index} against the rights of {callers:?}");
+                self.report_violation(Oracle::Rights, with_readable_bytes(&text));
+                return Ok(());
+            };
+            let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
             self.outcome.marks.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
         }

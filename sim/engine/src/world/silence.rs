@@ -68,6 +68,9 @@ impl World {
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
             let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
+            // A token expires too, but only after minutes.
+            let has_only_tokens = self.scenario.workload.users && node.service().usage().leases == 0;
+            let has_leases = node.service().next_expiry().is_some() && !has_only_tokens;
             let why = if !is_cut_off && log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
             } else if !is_cut_off && unknown > 0 {
@@ -82,7 +85,7 @@ impl World {
                 format!("has commit index {commit_index}, another member {reference_index}")
             } else if is_leader_stable && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
-            } else if is_leader_stable && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
+            } else if is_leader_stable && has_leases && self.must_expire(longest_lease) {
                 "still has leases".to_string()
             } else {
                 continue;

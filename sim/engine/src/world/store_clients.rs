@@ -46,7 +46,7 @@ impl World {
 
     /// Schedules a client's next request, if any are left.
     pub(super) fn schedule_store_request(&mut self, client_id: u8) {
-        let (requests_max, pause_max) = if self.sends_random_requests(client_id) {
+        let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.scenario.workload.users {
             (RANDOM_REQUESTS_MAX, Span(self.scenario.run.0 / RANDOM_REQUESTS_MAX * 2))
         } else if client_id < self.scenario.workload.bank_clients {
             (BANK_REQUESTS_MAX, Span::millis(40))
@@ -69,7 +69,11 @@ impl World {
             return None;
         }
         let StoreClient { requests_begun: number, lease } = self.clients[usize::from(client_id)].store_client;
-        let (request, read_mode) = if self.sends_random_requests(client_id) {
+        let has_users = self.scenario.workload.users;
+        let about_users = if has_users { self.act_as_user(client_id, number) } else { None };
+        let (request, read_mode) = if let Some(request) = about_users {
+            (request.into(), Some(ReadMode::Leader))
+        } else if self.sends_random_requests(client_id) {
             let mut random = Random::new(self.choose, client_id, number as u32);
             // A read without a mode goes through the log.
             let mode =
@@ -78,7 +82,12 @@ impl World {
             let raises_alarms = self.scenario.workload.alarms;
             // Only leases that expire together can reach a lowered `expired_keys`.
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
-            (RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases }.request(), mode)
+            let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
+            let is_single = self.is_tenant(client_id) && number % 3 > 0;
+            (if is_single { requests.single_operation() } else { requests.request() }, mode)
+        } else if has_users {
+            self.schedule_store_request(client_id);
+            return None;
         } else {
             (self.bank_request(client_id), Some(ReadMode::Leader))
         };

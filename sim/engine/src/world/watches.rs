@@ -5,7 +5,7 @@
 //! repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
 
 use super::{
-    World, claims::is_claim_key, client::SimClient, etcd::is_etcd_key, event_queue::Class, scheduled::Scheduled,
+    Phase, World, claims::is_claim_key, client::SimClient, etcd::is_etcd_key, event_queue::Class, scheduled::Scheduled,
     store_clients::is_bank_key,
 };
 use crate::{
@@ -190,8 +190,8 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted; the client
-    /// then restarts the watch.
+    /// Checks a watch that has ended. A refusal is valid only if the watch's next revision was compacted, or if it
+    /// is a denial, which the oracle `rights` checks. The client then restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
@@ -204,6 +204,11 @@ impl World {
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.now() + CONSUME_DELAY_MAX;
                 self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
+            }
+            WatchEnd::Refused(Refusal::Denied(_)) if self.is_tenant(client_id) => {
+                let step = WatchStep::Begin { number: watch.0 as u8, from: next };
+                let delay = (self.phase == Phase::Safety).then_some(Span(self.scenario.run.0 / 20));
+                self.schedule_after(delay, Scheduled::Watch { client: (client_id, incarnation), step });
             }
             WatchEnd::Closed => {}
             WatchEnd::Refused(refusal) => {

@@ -16,7 +16,7 @@ mod restore;
 
 pub(super) use restore::{Backup, filter_backup};
 
-use super::{World, addresses_of};
+use super::{World, addresses_of, users};
 use crate::{
     choice::Stream,
     coverage::Mark,
@@ -197,10 +197,10 @@ impl Drill {
         self.cluster.nodes().find(leads).ok_or_else(|| Inconsistency("no member leads".into()))
     }
 
-    /// Sends a request to the leader.
+    /// Sends a request to the leader, as `root`.
     fn request(&mut self, body: impl Into<Body>) -> Result<ClientResponse, Inconsistency> {
         let leader = self.leader()?.status().node;
-        let response = self.cluster.request(leader, ClientRequest::new(1, body.into()));
+        let response = self.cluster.request(leader, ClientRequest::new(1, body.into()).by(users::certified(0)));
         response.ok_or_else(|| Inconsistency("the leader does not answer".into()))
     }
 

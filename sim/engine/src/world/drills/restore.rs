@@ -5,20 +5,26 @@
 //! - Members with different states form no cluster, and no member serves a read before the cluster has started.
 //! - Every key has its old value, revisions and version. Keys of expired or dropped leases are gone.
 //! - Each lease has a new id, its old keys, and its full time to live. Leases still expire, and no alarm remains.
+//! - Users, passwords, roles and the owners of leases are those of the backup.
 //! - Revisions, lease ids and session ids are above all that were issued before, even after the backup.
 //! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
 
 use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
-use crate::subject::{AnyService, Random};
+use crate::{
+    subject::{AnyService, Random},
+    world::users::{ROLES, TENANTS, certified},
+};
 use iosdb_core::{
     ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span,
     audit::{self, AuditResult, Inconsistency},
     backup::{Restoration, RestoredLeases},
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
+    rights::Action,
     service::{Machine, Restorer, Service, StampFilter},
 };
 use iosdb_store::{
     BackupFilter, ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch,
+    auth::AuthRequest,
 };
 use std::collections::BTreeMap;
 
@@ -41,6 +47,8 @@ struct Contents {
     entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
     leases: BTreeMap<LeaseId, Span>,
+    /// The replies to all questions about users and roles.
+    users: Vec<Vec<u8>>,
 }
 
 /// What the client knows of earlier clusters.
@@ -61,7 +69,10 @@ impl Backup {
 
     pub fn check(&self) -> AuditResult {
         let contents = self.state.service().store().map(Contents::of);
-        audit::require(contents.as_ref() == Some(&self.contents), "a backup has other keys or leases than its cluster")
+        audit::require(
+            contents.as_ref() == Some(&self.contents),
+            "a backup has other keys, leases or users than its cluster",
+        )
     }
 }
 
@@ -87,7 +98,11 @@ impl Contents {
     fn of(store: &Store) -> Self {
         let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
         let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
-        let mut contents = Self { entries: entries.collect(), leases: store.leases().filter_map(ttl).collect() };
+        let leases = store.leases().filter_map(ttl).collect();
+        let of_users = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
+        let questions = of_users.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
+        let users = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
+        let mut contents = Self { entries: entries.collect(), leases, users };
         contents.remove_orphans();
         contents
     }
@@ -125,6 +140,15 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
     }
 }
 
+/// For each lease in order, whether each of the two tenants may use it.
+fn lease_users(store: &Store) -> Vec<[bool; 2]> {
+    let may_use = |lease, client| {
+        let request = encode(&[Operation::Revoke { lease }]);
+        store.authorize(certified(client).borrowed(), Action::Request(&request)).is_ok()
+    };
+    store.leases().map(|lease| [1, 2].map(|client| may_use(lease, client))).collect()
+}
+
 pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
     let revision = backup.state.revision();
     let mut old_client = OldClient { revision, highest_number: revision.0, ..OldClient::default() };
@@ -139,6 +163,9 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
         let leases = *random.pick(&[RestoredLeases::Keep, RestoredLeases::Keep, RestoredLeases::Drop]);
         let mut drill = restore(&backup, leases, micros, random)?;
         let mut contents = check_contents(&mut drill, &backup.contents, leases, &old_client)?;
+        if let (RestoredLeases::Keep, Some(old)) = (leases, backup.state.service().store()) {
+            audit::compare("users of the restored leases", lease_users(store_of(&mut drill)?), lease_users(old))?;
+        }
         check_old_client(&mut drill, &backup.contents, &old_client)?;
         for lease in std::mem::take(&mut contents.leases).into_keys() {
             drill.write(&[Operation::Revoke { lease }])?;
@@ -220,7 +247,7 @@ fn check_contents(
         expected.remove_orphans();
     }
     audit::compare("restored keys", store.len(), expected.entries.len())?;
-    audit::require(found == expected.with_lease_ids_of(&found), "the restored keys or leases differ from the backup")?;
+    audit::require(found == expected.with_lease_ids_of(&found), "the restored contents differ from the backup")?;
     audit::require(store.revision().0 > old_client.highest_number, "a restored cluster repeats a revision")?;
     for (lease, ttl) in &found.leases {
         audit::require(

@@ -3,7 +3,7 @@
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The client never
 //! retries a call, so a write that takes effect twice is a bug in the gateway.
 
-use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, watches::Watches};
+use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, tokens::is_denial, watches::Watches};
 use crate::{
     choice::Stream,
     coverage::sometimes,
@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
-use iosdb_core::{NodeId, Span, Time};
+use iosdb_core::{Index, NodeId, Span, Time};
 use iosdb_gateway::{
     Code,
     client::{CallError, Client, ClientCall},
@@ -46,7 +46,7 @@ pub(super) type Verdict = Result<(), String>;
 /// Why a call has no reply.
 #[derive(Clone, Debug)]
 pub(super) enum Failure {
-    /// The cluster is not able to serve the call now, and has not executed it.
+    /// The cluster is not able to serve the call now, or denies the caller. It has not executed the call.
     Refused(String),
     /// The call has timed out or lost its connection, or its stream has ended.
     Unknown(String),
@@ -58,6 +58,7 @@ impl Failure {
     fn of(CallError { code, text }: CallError) -> Self {
         match code {
             _ if REFUSALS.contains(&text.as_str()) => Self::Refused(text),
+            _ if is_denial(&text) => Self::Refused(text),
             Code::Unavailable => Self::Unknown(text),
             _ => Self::Error(text),
         }
@@ -88,6 +89,10 @@ pub(super) struct Context {
     pub executed: i64,
     /// The store was compacted at least up to this revision.
     pub compacted: i64,
+    /// The member had applied at least this index.
+    pub applied: Index,
+    /// The index that has issued the call's token.
+    pub token: Option<Index>,
     /// The call's number in the trace; `None` for a workload operation, which is traced under the operation's number.
     pub number: Option<u32>,
 }
@@ -153,12 +158,17 @@ pub(super) struct EtcdClient {
     pub timer: Timer,
     pub watches: Watches,
     pub holder: LeaseHolder,
+    pub token: Option<(String, Index)>,
 }
 
 impl EtcdClient {
     /// The path of a pending unary call that has no timeout.
     pub fn waiting_call(&self) -> Option<&'static str> {
         self.calls.iter().find(|call| call.deadline.is_none() && !call.method.is_stream).map(|call| call.method.path)
+    }
+
+    pub fn is_calling(&self, path: &str) -> bool {
+        self.calls.iter().any(|call| call.method.path == path)
     }
 
     /// The open stream of a method.
@@ -225,6 +235,8 @@ impl World {
         let bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let agent = method.position.map(super::operations::agent_of_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
+        let token = self.etcd_client(client).token.clone();
+        headers.extend(token.as_ref().map(|(token, _)| ("authorization", &token[..])));
         let is_json = self.scenario.workload.etcd.uses_json && bits.is_multiple_of(3) && json::serves(method.path);
         let (connection, transport) = if is_json {
             let connection = self.open_etcd_connection(client);
@@ -247,6 +259,8 @@ impl World {
             began_at: now,
             executed: self.executed_revision(),
             compacted: self.etcd.compacted,
+            applied: self.applied_behind(connection),
+            token: token.map(|(_, index)| index),
             number: method.position.is_none().then_some(OPERATIONS_MAX + number),
         };
         if let Some(text) = text {
@@ -390,6 +404,18 @@ impl World {
             let has_only_quota = self.scenario.may_refuse_puts() && !self.scenario.workload.alarms;
             sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && text == NO_SPACE);
             sometimes!(self.outcome, EtcdCorruptAlarm, text == CORRUPT);
+        }
+        let is_denied = matches!(&reply, Err(Failure::Refused(text)) if is_denial(text));
+        let rights_verdict = match self.is_tenant(client) {
+            true => self.check_etcd_rights(&context, reply.as_ref().err()),
+            false if is_denied => Err("the call is denied".into()),
+            false => Ok(()),
+        };
+        if let Err(why) = rights_verdict {
+            self.report_violation(
+                Oracle::Rights,
+                format!("c{client} calls {} at {}: {why}", context.path, context.node),
+            );
         }
         let header_verdict = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(&context, bytes));
         if let Err(why) = header_verdict.and_then(|()| check(self, &context, reply)) {

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{ConnectionId, NodeId, Span, message::Role};
+use iosdb_core::{ConnectionId, Index, NodeId, Span, message::Role};
 use std::collections::VecDeque;
 
 /// The longest time until keep-alives detect a broken connection.
@@ -69,6 +69,12 @@ impl World {
             has_ended: false,
         });
         connection
+    }
+
+    /// The applied index of the process that serves a connection. That of a later process may be lower.
+    pub(super) fn applied_behind(&self, connection: usize) -> Index {
+        let Connection { node, member_end, .. } = self.etcd.connections[connection];
+        if member_end == MemberEnd::Open { self.applied(node) } else { Index::ZERO }
     }
 
     fn etcd_link(&self, connection: usize, is_to_member: bool) -> (u8, u8) {
@@ -161,12 +167,15 @@ impl World {
 
     /// Returns false if the member's end of the connection is closed.
     fn receive_at_gateway(&mut self, connection: usize, bytes: &[u8]) -> bool {
-        let Connection { node, member_end, .. } = self.etcd.connections[connection];
+        let Connection { client, node, member_end, .. } = self.etcd.connections[connection];
         let (id, process) = (ConnectionId(connection as u64), &self.processes[usize::from(node.0)]);
         match member_end {
             MemberEnd::Closed => return false,
             MemberEnd::Open => {}
-            MemberEnd::New if process.is_running() => self.gateway(node).connect(id),
+            MemberEnd::New if process.is_running() => {
+                self.gateway(node).connect(id);
+                self.identify_etcd_connection(node, id, client);
+            }
             MemberEnd::New => {
                 self.break_member_end(connection, process.is_powered_off);
                 return false;

@@ -97,6 +97,8 @@ impl World {
             gateway.respond_to(request.id, response.body(Bytes::new()).expect("the status is valid"));
         }
         gateway.take_inputs(&mut inputs);
+        self.verify_passwords(id, now);
+        let gateway = self.gateway(id);
         let deadline = if gateway.is_active() { Some(now) } else { gateway.deadline() };
         if let Some(deadline) = deadline {
             self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));

@@ -15,6 +15,7 @@
 //! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
 //! | [`model`] | the store at every revision, and the meaning of etcd's requests |
 //! | [`unusual`] | invalid requests, and valid ones with unusual field values |
+//! | [`tokens`] | logins, and the checks of rights |
 //! | [`operations`] | workload operations, sent as etcd calls |
 //! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service, and their checks |
 
@@ -28,6 +29,7 @@ mod leases;
 mod maintenance;
 mod model;
 mod operations;
+mod tokens;
 mod unusual;
 mod watches;
 
@@ -178,6 +180,8 @@ impl World {
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),
+            // The checks of leases and locks expect no denial.
+            Activity::Leases if self.is_tenant(client) => {}
             Activity::Leases => self.use_lease(client, random),
         }
     }

@@ -3,6 +3,7 @@
 use super::{
     calls::{Failure, Method, Timeout},
     kv::equals,
+    tokens::is_denial,
 };
 use crate::{
     outcome::Counter,
@@ -156,10 +157,11 @@ impl World {
             Err(Failure::Unknown(why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.outcome.counters.count(counter);
+        let is_done = counter == Counter::Answered || why.as_deref().is_some_and(is_denial);
         if self.listener.is_some() {
             self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
         }
         self.history.end(self.now().0, position, outcome);
-        self.after_operation(client, number, origin, counter == Counter::Answered);
+        self.after_operation(client, number, origin, is_done);
     }
 }

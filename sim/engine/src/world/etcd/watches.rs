@@ -11,6 +11,7 @@ use super::{
     ensure,
     kv::revision_of,
     model::{Revisions, contains, entry_of},
+    tokens::is_denial,
 };
 use crate::{
     coverage::{Mark, sometimes},
@@ -183,7 +184,8 @@ impl World {
     fn end_watch_stream(&mut self, client: u8, failure: &Failure) -> Verdict {
         let resume_at = self.now() + RESUME_DELAY;
         let state = &mut self.etcd_client(client).watches;
-        state.watches.retain(|watch| !watch.is_canceled);
+        let is_denied = matches!(failure, Failure::Refused(text) if is_denial(text));
+        state.watches.retain(|watch| !watch.is_canceled && !is_denied);
         let was_confirmed = state.watches.iter().any(|watch| watch.id.is_some());
         state.watches.iter_mut().for_each(|watch| watch.id = None);
         (state.fragments, state.resume_at) = (None, (!state.watches.is_empty()).then_some(resume_at));
@@ -240,8 +242,13 @@ impl World {
     /// Checks the confirmation of a watch. A watch without a start revision must not see a write that was complete
     /// before the watch was requested.
     fn check_watch_created(&mut self, context: &Context, response: &WatchResponse, revision: i64) -> Verdict {
-        ensure!(!response.canceled, "a valid watch is refused: {}", response.cancel_reason);
+        let is_denied = self.is_tenant(context.client) && is_denial(&response.cancel_reason);
+        ensure!(!response.canceled || is_denied, "a valid watch is refused: {}", response.cancel_reason);
         let (id, watches) = (response.watch_id, &mut self.etcd_client(context.client).watches.watches);
+        if is_denied {
+            watches.remove(watches.iter().position(|watch| watch.id.is_none()).ok_or("no watch was requested")?);
+            return Ok(());
+        }
         ensure!(watches.iter().all(|watch| watch.id != Some(id)), "two watches get the id {id}");
         let watch =
             watches.iter_mut().find(|watch| watch.id.is_none()).ok_or("a watch is created without a request")?;
@@ -255,12 +262,17 @@ impl World {
         if self.had_leader(&context) { context.check_fresh(revision) } else { Ok(()) }
     }
 
-    /// Checks that the watch was ended by its client, by a compaction, or by the limit on the length of a reply. After
-    /// a compaction, the client watches again from the oldest remaining revision.
+    /// Checks that the watch was ended by its client, a compaction, a denial, or the limit on the length of a reply.
+    /// After a compaction, the client watches again from the oldest remaining revision.
     fn check_watch_ended(&mut self, client: u8, mut watch: Watch, response: &WatchResponse) -> Verdict {
         if response.compact_revision == 0 {
             let is_too_long = self.limits_etcd_replies() && response.cancel_reason.ends_with("raise `memory`");
-            ensure!(watch.is_canceled || is_too_long, "a watch ends without a cause: {:?}", response.cancel_reason);
+            let is_denied = self.is_tenant(client) && is_denial(&response.cancel_reason);
+            ensure!(
+                watch.is_canceled || is_too_long || is_denied,
+                "a watch ends without a cause: {:?}",
+                response.cancel_reason
+            );
             self.outcome.marks.insert(Mark::EtcdWatchCanceled);
             return Ok(());
         }

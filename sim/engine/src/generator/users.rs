@@ -1,0 +1,29 @@
+//! Draws whether a run has users.
+
+use super::{Draw, skip_restore_if_faults_target_indexes};
+use crate::scenario::{
+    Condition, Line, Scenario,
+    faults::{Reconfigure, Retry, Settings},
+};
+use iosdb_core::{Epoch, Span, Time, USERS_LEVEL};
+
+/// Gives users to a third of the scenarios in which several clients can send random requests or etcd calls.
+pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
+    let Scenario { cluster, workload, .. } = scenario;
+    if cluster.clients < 2 || workload.random_clients == 0 && workload.etcd.clients < 2 || !draw.one_in(3) {
+        return;
+    }
+    (workload.users, workload.lockers, workload.observers, workload.bank_clients) = (true, 0, 0, 0);
+    if workload.random_clients > 0 {
+        workload.random_clients = workload.random_clients.max(cluster.clients.min(3));
+    }
+    workload.watches = workload.watches.max(1);
+    cluster.restored |= draw.one_in(4);
+    skip_restore_if_faults_target_indexes(scenario);
+    if !scenario.cluster.restored {
+        let every = Span(scenario.cluster.options.election_timeout.0 / 4).max(Retry::EVERY_MIN);
+        let settings = Settings { values: Vec::new(), level: Some(USERS_LEVEL) };
+        let action = Reconfigure { retry: Retry { until: Epoch(1), every }, settings }.into();
+        scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action });
+    }
+}

@@ -1,0 +1,273 @@
+//! The meaning of users, roles and tokens, and the rights of a caller, after `docs/users.md`.
+//!
+//! The model knows no limit on names or sizes, and no invalid name or interval. Simulated clients stay within them.
+
+use super::State;
+use iosdb_core::{
+    CallerRef, Index, LeaseId, Principal, Time,
+    rights::{Action, AuthStatus, Denial, Right},
+};
+use iosdb_store::{
+    Keys, List, Operation, Put, PutLease, Watch,
+    auth::{Allow, AuthError, AuthReply, AuthRequest, Permission, ROOT, TOKEN_TTL, TokenHash},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Default, Debug)]
+pub struct Users {
+    pub status: AuthStatus,
+    pub users: BTreeMap<String, User>,
+    pub roles: BTreeMap<String, Vec<Permission>>,
+    tokens: BTreeMap<TokenHash, Token>,
+}
+
+#[derive(Clone, Debug)]
+pub struct User {
+    /// The revisions that have added the user, and set his password.
+    id: u64,
+    pub version: u64,
+    pub password: Option<String>,
+    pub roles: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug)]
+struct Token {
+    user: String,
+    version: u64,
+    issued_at: Index,
+    end: Time,
+}
+
+fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
+    if holds { Ok(()) } else { Err(error) }
+}
+
+impl Users {
+    /// Executes a request of the batch at `index`. The simulated administrator never takes anything from `root`.
+    pub(super) fn execute(
+        &mut self,
+        request: AuthRequest<'_>,
+        index: Index,
+        now: Time,
+    ) -> Result<AuthReply, AuthError> {
+        match request {
+            AuthRequest::Status => return Ok(AuthReply::Status(self.status)),
+            AuthRequest::Check(_) => {}
+            AuthRequest::Users => return Ok(AuthReply::Names(self.users.keys().cloned().collect())),
+            AuthRequest::Roles => return Ok(AuthReply::Names(self.roles.keys().cloned().collect())),
+            AuthRequest::ShowUser { name } => {
+                return Ok(AuthReply::Names(Vec::from_iter(self.user(name)?.roles.clone())));
+            }
+            AuthRequest::ShowRole { name } => return Ok(AuthReply::Permissions(self.role(name)?.clone())),
+            AuthRequest::PasswordOf { name } => {
+                return self
+                    .user(name)
+                    .map(|it| AuthReply::Password { hash: it.password.clone(), version: it.version });
+            }
+            AuthRequest::IssueToken { name, version, hash } => {
+                require(self.status.is_enabled, AuthError::NotEnabled)?;
+                let token = Token { user: name.into(), version, issued_at: index, end: now + TOKEN_TTL };
+                require(self.is_valid(&token, now), AuthError::InvalidToken)?;
+                self.tokens.insert(hash, token);
+                return Ok(AuthReply::Issued(index));
+            }
+            AuthRequest::RenewToken { hash } => {
+                self.token(hash, now)?.end = now + TOKEN_TTL;
+            }
+            AuthRequest::ShowToken { hash } => {
+                let Token { user, version, end, .. } = self.token(hash, now)?.clone();
+                return Ok(AuthReply::Token { user, version, end });
+            }
+            AuthRequest::Enable if self.status.is_enabled => {}
+            AuthRequest::Disable if !self.status.is_enabled => {}
+            _ => self.change(request)?,
+        }
+        Ok(AuthReply::Done)
+    }
+
+    fn change(&mut self, request: AuthRequest<'_>) -> Result<(), AuthError> {
+        let version = self.status.revision + 1;
+        match request {
+            AuthRequest::Enable => {
+                require(
+                    self.users.get(ROOT).ok_or(AuthError::NoRootUser)?.roles.contains(ROOT),
+                    AuthError::NoRootRole,
+                )?;
+                self.status.is_enabled = true;
+            }
+            AuthRequest::Disable => (self.status.is_enabled, self.tokens) = (false, BTreeMap::new()),
+            AuthRequest::AddUser { name, password } => {
+                require(!self.users.contains_key(name), AuthError::UserExists)?;
+                let password = password.map(String::from);
+                self.users.insert(name.into(), User { id: version, version, password, roles: BTreeSet::new() });
+            }
+            AuthRequest::DeleteUser { name } => _ = self.users.remove(name).ok_or(AuthError::UserNotFound)?,
+            AuthRequest::SetPassword { name, password } => {
+                let user = self.user(name)?;
+                (user.password, user.version) = (password.map(String::from), version);
+            }
+            AuthRequest::GrantRole { user, role } => {
+                self.user(user)?;
+                require(role == ROOT || role.starts_with("ios:") || self.role(role).is_ok(), AuthError::RoleNotFound)?;
+                self.user(user)?.roles.insert(role.into());
+            }
+            AuthRequest::RevokeRole { user, role } => {
+                require(self.user(user)?.roles.remove(role), AuthError::RoleNotGranted)?;
+            }
+            AuthRequest::AddRole { name } => {
+                require(!self.roles.contains_key(name), AuthError::RoleExists)?;
+                self.roles.insert(name.into(), Vec::new());
+            }
+            AuthRequest::DeleteRole { name } => {
+                self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
+                self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
+            }
+            AuthRequest::GrantPermission { role, key, end, allow } => {
+                let permissions = self.role(role)?;
+                permissions.retain(|it| it.key != key || it.end != end);
+                permissions.push(Permission { key: key.into(), end: end.into(), allow });
+                permissions.sort_by(|one, other| one.key.cmp(&other.key));
+            }
+            AuthRequest::RevokePermission { role, key, end } => {
+                let revoked = self.role(role)?.extract_if(.., |it| it.key == key && it.end == end).count();
+                require(revoked > 0, AuthError::PermissionNotGranted)?;
+            }
+            _ => unreachable!("`execute` handles all other requests"),
+        }
+        self.status.revision = version;
+        Ok(())
+    }
+
+    fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {
+        self.users.get_mut(name).ok_or(AuthError::UserNotFound)
+    }
+
+    fn role(&mut self, name: &str) -> Result<&mut Vec<Permission>, AuthError> {
+        self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)
+    }
+
+    fn token(&mut self, hash: TokenHash, now: Time) -> Result<&mut Token, AuthError> {
+        let is_valid = self.tokens.get(&hash).is_some_and(|token| self.is_valid(token, now));
+        self.tokens.get_mut(&hash).filter(|_| is_valid).ok_or(AuthError::InvalidToken)
+    }
+
+    fn is_valid(&self, token: &Token, now: Time) -> bool {
+        token.end > now && self.users.get(&token.user).is_some_and(|user| user.version == token.version)
+    }
+
+    /// The user of a caller. `None` for a member, and for everybody while authentication is off.
+    fn identify(&self, caller: CallerRef<'_>) -> Result<Option<&User>, Denial> {
+        match caller.principal() {
+            _ if !self.status.is_enabled => Ok(None),
+            Principal::Member => Ok(None),
+            Principal::Nobody => Err(Denial::NoUser),
+            Principal::Rejected => Err(Denial::Credentials),
+            Principal::Certified(name) => self.users.get(name).map(Some).ok_or(Denial::Forbidden),
+            Principal::LoggedIn { name, version } => {
+                self.users.get(name).filter(|user| user.version == version).map(Some).ok_or(Denial::Credentials)
+            }
+        }
+    }
+}
+
+impl State {
+    /// The number that marks the leases and sessions of a caller, if he is a user now.
+    pub fn user_id(&self, caller: CallerRef<'_>) -> Option<u64> {
+        Some(self.users.identify(caller).ok()??.id)
+    }
+
+    /// Whether a token that the batch at `index` has issued to `user` is still valid.
+    pub fn has_token(&self, user: &str, index: Index) -> bool {
+        let mut tokens = self.users.tokens.values().filter(|token| token.user == user && token.issued_at == index);
+        tokens.any(|token| self.users.is_valid(token, self.log_time))
+    }
+
+    /// Whether a caller may do something in this state. Members are trusted.
+    pub fn verdict(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        let Some(user) = self.users.identify(caller)? else { return Ok(()) };
+        let rights = Rights { state: self, name: caller.user().unwrap_or_default(), user };
+        let is_allowed = user.roles.contains(ROOT)
+            || match action {
+                Action::Request(request) => rights.allow_all(List::new(request)),
+                Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|it| rights.cover(it.keys, Allow::Read)),
+                Action::Use(right) => rights.include(right),
+            };
+        if is_allowed { Ok(()) } else { Err(Denial::Forbidden) }
+    }
+}
+
+/// The rights of a user without the role `root`.
+struct Rights<'s> {
+    state: &'s State,
+    name: &'s str,
+    user: &'s User,
+}
+
+impl Rights<'_> {
+    fn allow_all(&self, operations: List<'_, Operation<'_>>) -> bool {
+        operations.items().all(|operation| self.allow(operation))
+    }
+
+    fn allow(&self, operation: Operation<'_>) -> bool {
+        let write = |shows_keys| if shows_keys { Allow::ReadWrite } else { Allow::Write };
+        match operation {
+            Operation::Range(range) => self.cover(range.keys, Allow::Read),
+            Operation::Put(Put { lease: PutLease::To(lease), .. }) if !self.own(lease) => false,
+            Operation::Put(Put { key, previous, .. }) => self.cover(Keys::One(key), write(previous)),
+            Operation::Delete { keys, limit, previous } => self.cover(keys, write(previous || limit < u32::MAX)),
+            Operation::Increment { key, .. } => self.cover(Keys::One(key), Allow::ReadWrite),
+            Operation::PutSequential { prefix, lease, .. } => {
+                self.own(lease) && self.cover(Keys::with_prefix(prefix, b"", &mut Vec::new()), Allow::Write)
+            }
+            Operation::If { compares, then, otherwise } => {
+                let may_compare = compares.items().all(|compare| self.cover(compare.keys, Allow::Read));
+                may_compare && self.allow_all(then) && self.allow_all(otherwise)
+            }
+            Operation::Refresh { leases } => leases.items().all(|lease| self.own(lease)),
+            Operation::Revoke { lease } => self.own(lease),
+            Operation::ShowLease { lease, keys } => !keys || self.cover_keys_of(lease, Allow::Read),
+            Operation::Leases { .. } => self.cover(Keys::ALL, Allow::Read),
+            Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
+            Operation::Alarm { .. } => self.include(Right::Operate),
+            Operation::Auth(AuthRequest::Status) => true,
+            Operation::Auth(AuthRequest::Check(right)) => self.include(right),
+            Operation::Auth(AuthRequest::ShowUser { name }) => name == self.name,
+            Operation::Auth(AuthRequest::ShowRole { name }) => self.user.roles.contains(name),
+            Operation::Auth(_) | Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
+        }
+    }
+
+    fn include(&self, right: Right) -> bool {
+        let has = |role| self.user.roles.contains(role);
+        match right {
+            Right::User => true,
+            Right::Monitor => has("ios:monitor") || has("ios:backup") || has("ios:operator"),
+            Right::Backup => has("ios:backup"),
+            Right::Operate => has("ios:operator"),
+            Right::Root => false,
+        }
+    }
+
+    /// A gap among the permissions begins at the first of `keys`, or where a permission ends. So only those keys are
+    /// tried.
+    fn cover(&self, keys: Keys<'_>, wanted: Allow) -> bool {
+        if wanted == Allow::ReadWrite {
+            return self.cover(keys, Allow::Read) && self.cover(keys, Allow::Write);
+        }
+        let roles = self.user.roles.iter().filter_map(|role| self.state.users.roles.get(role));
+        let permissions = roles.flatten().filter(|it| it.allow == wanted || it.allow == Allow::ReadWrite);
+        let end_of = |it: &Permission| if it.end.is_empty() { [&it.key[..], b"\0"].concat() } else { it.end.clone() };
+        let ends = permissions.clone().map(end_of).filter(|end| keys.contains(end));
+        ends.chain([keys.first().to_vec()]).all(|key| permissions.clone().any(|it| it.keys().contains(&key)))
+    }
+
+    fn cover_keys_of(&self, lease: LeaseId, wanted: Allow) -> bool {
+        let mut entries = self.state.entries.attached_to(lease);
+        lease == LeaseId::NONE || entries.all(|entry| self.cover(Keys::One(&entry.key), wanted))
+    }
+
+    fn own(&self, lease: LeaseId) -> bool {
+        let owner = self.state.leases.get(&lease).and_then(|lease| lease.owner);
+        owner.is_none_or(|owner| owner == self.user.id) && self.cover_keys_of(lease, Allow::Write)
+    }
+}

@@ -1,0 +1,218 @@
+//! The oracle `rights`: members allow and deny what the [model](crate::store_model) of users allows and denies.
+//!
+//! - A write is executed only if its caller has the right at exactly that point of the log, and owns the session.
+//! - A member sends a reply, an event or a denial only if one of the states that it had during that step gives that
+//!   verdict. So a watch gets no event after its member has executed the loss of its right.
+//! - Only the owner of a session gets its stored replies, and only a caller with the right learns of the quota.
+//!
+//! The model learns the owner of a session from its first write while authentication is on, and so no sooner than the
+//! members do. The sessions of gateways carry the writes of many users, and are left out.
+
+use super::{
+    World,
+    model_check::{ModelCheck, WriteKey},
+};
+use crate::{
+    coverage::{Mark, sometimes},
+    oracle::Oracle,
+    store_model::State,
+};
+use iosdb_core::{
+    Caller, ConnectionId, Index, NodeId, Output, SessionId,
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
+    rights::{Action, Denial, Right},
+};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(super) struct Rights {
+    /// The caller of each native connection.
+    pub logins: BTreeMap<ConnectionId, Caller>,
+    /// The requests that need a right, each with the index that its member had applied when it arrived.
+    requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
+    /// The user of each session, and the index from which the session is known to be his.
+    owners: BTreeMap<SessionId, (u64, Index)>,
+    /// The latest write in one of these sessions.
+    pub latest_owned_write: Option<WriteKey>,
+}
+
+/// What a request needs. `None` if anyone may send it.
+fn action_of(body: &Body) -> Option<Action<'_>> {
+    Some(match body {
+        Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
+        Body::Watch { payload, .. } => Action::Watch(payload),
+        Body::Register | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => Action::Use(Right::User),
+        Body::Admin(Admin::Status | Admin::Roster) => Action::Use(Right::User),
+        Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
+        Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),
+        Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. }) => Action::Use(Right::Operate),
+        Body::Hello | Body::Members | Body::Login(_) => return None,
+        Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => return None,
+    })
+}
+
+impl Rights {
+    /// Records a request that arrives at a member.
+    pub fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, applied: Index) {
+        // A member replaces the caller of these requests of its gateway with itself.
+        let is_of_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
+        match action_of(&request.body) {
+            None => return,
+            Some(Action::Use(_)) if is_of_member => self.requests.remove(&(id, connection, request.key())),
+            Some(_) => self.requests.insert((id, connection, request.key()), (request.clone(), applied)),
+        };
+        if let RequestKey::Write(session, sequence) = request.key()
+            && self.owners.contains_key(&session)
+        {
+            self.latest_owned_write = Some((session, sequence));
+        }
+    }
+
+    /// Of the callers that have sent a write, finds the one for whom the batch at `index` may execute it in `state`.
+    pub fn executor<'c>(
+        &mut self,
+        (state, index): (&State, Index),
+        session: Option<SessionId>,
+        callers: &'c [Caller],
+        request: &[u8],
+    ) -> Option<&'c Caller> {
+        let caller = callers.iter().find(|caller| {
+            state.verdict(caller.borrowed(), Action::Request(request)).is_ok()
+                && self.may_use(session, caller, (state, index))
+        })?;
+        if let (Some(session), Some(user)) = (session, state.user_id(caller.borrowed())) {
+            self.owners.entry(session).or_insert((user, index));
+        }
+        Some(caller)
+    }
+
+    fn may_use(&self, session: Option<SessionId>, caller: &Caller, (state, applied): (&State, Index)) -> bool {
+        let owner = session.and_then(|session| self.owners.get(&session)).filter(|(_, since)| *since <= applied);
+        owner.zip(state.user_id(caller.borrowed())).is_none_or(|((owner, _), user)| *owner == user)
+    }
+
+    /// Whether a member with an applied index in `range` may send this response. `None` if it tells nothing.
+    fn is_justified(
+        &self,
+        model: &ModelCheck,
+        (ClientRequest { caller, body, .. }, arrived_at): &(ClientRequest, Index),
+        response: &ClientResponse,
+        range: (Index, Index),
+    ) -> Option<bool> {
+        let action = action_of(body)?;
+        // An operator's request is checked when it arrives.
+        let mut states =
+            model.states_during(if matches!(body, Body::Admin(_)) { (*arrived_at, range.1) } else { range });
+        let verdict = |state: &State, action| state.verdict(caller.borrowed(), action);
+        Some(match (body, response) {
+            (_, ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
+                states.any(|state| verdict(state, action) == Err(*denial))
+            }
+            (_, ClientResponse::Refused { refusal, .. }) if !matches!(refusal, Refusal::Full { .. }) => return None,
+            (_, ClientResponse::Progress { .. } | ClientResponse::Members { .. }) => return None,
+            (Body::Watch { .. }, ClientResponse::Done { .. }) => return None,
+            // The reply may be a stored one, from a time when the owner still had the right.
+            (Body::Write { session, .. }, ClientResponse::Written { .. }) | (Body::KeepAlive { session }, _) => {
+                let is_owner = |state| self.may_use(Some(*session), caller, (state, range.0.min(range.1)));
+                states.any(|state| verdict(state, Action::Use(Right::User)).is_ok() && is_owner(state))
+            }
+            _ => states.any(|state| verdict(state, action).is_ok()),
+        })
+    }
+}
+
+impl World {
+    /// Checks the responses of a step, in which the member's applied index has moved through `range`.
+    pub(super) fn check_rights(&mut self, id: NodeId, range: (Index, Index), outputs: &[Output]) {
+        for output in outputs {
+            let Output::Reply { connection, response } = output else { continue };
+            let Some(sent) = self.rights.requests.get(&(id, *connection, response.key())) else { continue };
+            let (ClientRequest { caller, body, .. }, _) = sent;
+            if self.rights.is_justified(&self.model_check, sent, response, range) == Some(false) {
+                let text =
+                    format!("{id} answers {caller} against the rights at {}: {response}, to {}", range.1, sent.0);
+                return self.report_violation(Oracle::Rights, text);
+            }
+            self.outcome.checks.count(Oracle::Rights);
+            let ClientResponse::Refused { refusal, .. } = response else { continue };
+            if let Refusal::Denied(denial) = refusal {
+                self.outcome.marks.record_variant(denial);
+            }
+            match (body, refusal) {
+                (Body::Watch { .. }, Refusal::Denied(_)) => {
+                    sometimes!(self.outcome, WatchLostRight, sent.1 < range.1);
+                }
+                (_, Refusal::Denied(Denial::Credentials)) => {
+                    sometimes!(self.outcome, LoginOutdated, caller.borrowed().user().is_some());
+                }
+                (Body::Write { session, .. }, Refusal::Expired) => {
+                    let state = (self.model_check.model.state(), range.1);
+                    if !self.rights.may_use(Some(*session), caller, state) {
+                        self.outcome.marks.insert(Mark::ForeignSessionRefused);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        scenario::Scenario,
+        world::users::{SETUP, certified},
+    };
+    use bytes::Bytes;
+    use iosdb_core::{Revision, Sequence, Span, message::ReadMode};
+    use iosdb_store::{Keys, Operation, Watch, encode};
+
+    const SESSION: SessionId = SessionId { index: Index(1), position: 0 };
+    const RESTORED: Index = Index(2);
+
+    /// A world with the users of `SETUP`. Only `ada`, the user of client 1, has a right to `k0`, and owns `SESSION`.
+    fn world() -> World {
+        let mut world = World::default();
+        world.reset(&Scenario::default());
+        world.model_check.begin_with(RESTORED, &SETUP.map(|request| request.to_bytes()));
+        let (state, put) = (world.model_check.model.state(), encode(&[Operation::put(b"k0", b"")]).unwrap());
+        let callers = [certified(2), certified(1)];
+        assert_eq!(world.rights.executor((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
+        assert_eq!(world.rights.executor((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
+        assert_eq!(world.rights.executor((state, RESTORED), None, &callers[..1], &put), None);
+        world
+    }
+
+    fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
+        let (mut world, id, connection) = (world(), NodeId(0), ConnectionId(0));
+        let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
+        world.rights.on_request(id, connection, &request, RESTORED);
+        world.check_rights(id, (RESTORED, RESTORED), &[Output::Reply { connection, response: response.clone() }]);
+        world.outcome.violation.is_some_and(|violation| violation.oracle == Oracle::Rights)
+    }
+
+    #[test]
+    fn detects_an_answer_without_the_right_and_a_denial_with_it() {
+        let (get, payload, revision) = (encode(&[Operation::get(b"k0")]).unwrap(), Bytes::new(), Revision(1));
+        let (session, sequence) = (SESSION, Sequence(1));
+        for (body, answer) in [
+            (
+                Body::Read { mode: ReadMode::Stale, payload: get.clone() },
+                ClientResponse::Read { tag: 1, revision, payload: payload.clone() },
+            ),
+            (
+                Body::Watch { from: revision, credit: 1, payload: Watch::new(Keys::Between(b"k0", b"k2")).to_bytes() },
+                ClientResponse::Events { tag: 1, from: revision, next: revision, payload: payload.clone() },
+            ),
+            (
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload: get },
+                ClientResponse::Written { session, sequence, revision, payload },
+            ),
+        ] {
+            let denial = ClientResponse::Refused { request: answer.key(), refusal: Refusal::Denied(Denial::Forbidden) };
+            assert_eq!([1, 2].map(|client| fires(client, &body, &answer)), [false, true], "{answer}");
+            assert_eq!([1, 2].map(|client| fires(client, &body, &denial)), [true, false], "{answer}");
+        }
+    }
+}

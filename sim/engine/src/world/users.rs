@@ -1,0 +1,171 @@
+//! The users of simulated clients, and their administrator. [`rights`](super::rights) checks what they get.
+//!
+//! The first client and the operator are `root`. The first client sets up users and roles, turns authentication on, and
+//! then changes them at random. Every other client is a *tenant*: it has one of two users, whose rights come and go.
+//! Besides its usual requests, a tenant tries those of the administrator and of an operator, and the sessions of
+//! others.
+//!
+//! The simulator stands in for the driver that logs a native connection in. A password is its own hash.
+
+use super::World;
+use crate::{choice::Stream, store_model::Users, subject::Random};
+use bytes::Bytes;
+use iosdb_core::{
+    Caller, ConnectionId, Index, Sequence, Span,
+    message::{Admin, Body, ClientRequest},
+    rights::{Action, Right},
+};
+use iosdb_store::auth::{Allow, AuthRequest, ROOT};
+use std::net::SocketAddr;
+
+pub(super) const TENANTS: [&str; 2] = ["ada", "bob"];
+pub(super) const ROLES: [&str; 2] = ["a", "b"];
+const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
+/// The keys and ends of permissions. They overlap, touch, and end just before or after the keys of random requests.
+const INTERVALS: [(&[u8], &[u8]); 10] = [
+    (b"\0", b"\0"),
+    (b"a", b"~"),
+    (b"a", b"~b"),
+    (b"k0", b""),
+    (b"k1", b"\0"),
+    (b"~", b"~a\0"),
+    (b"~", b"\0"),
+    (b"~a", b""),
+    (b"~a\0", b"~b/"),
+    (b"~b", b"\0"),
+];
+/// The first requests of the administrator. He repeats one whenever its effect is gone.
+pub(super) const SETUP: [AuthRequest<'_>; 11] = [
+    AuthRequest::AddUser { name: ROOT, password: None },
+    AuthRequest::GrantRole { user: ROOT, role: ROOT },
+    AuthRequest::AddUser { name: "ada", password: Some("first") },
+    AuthRequest::AddRole { name: "a" },
+    AuthRequest::GrantPermission { role: "a", key: b"a", end: b"~b", allow: Allow::ReadWrite },
+    AuthRequest::GrantRole { user: "ada", role: "a" },
+    AuthRequest::Enable,
+    AuthRequest::AddUser { name: "bob", password: Some("first") },
+    AuthRequest::AddRole { name: "b" },
+    AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
+    AuthRequest::GrantRole { user: "bob", role: "b" },
+];
+/// The lowest tag of the requests that a tenant sends past its client, which ignores the answers.
+const FIRST_TAG: u64 = 1 << 50;
+
+pub(super) fn user_of(client_id: u8) -> &'static str {
+    if client_id == 0 { ROOT } else { TENANTS[usize::from(client_id - 1) % TENANTS.len()] }
+}
+
+/// A caller without credentials. Its port is the number of the client.
+pub(super) fn stranger(client_id: u8) -> Caller {
+    Caller::from_address(SocketAddr::from(([10, 0, 0, 1], u16::from(client_id))))
+}
+
+/// A client with a certificate for its user.
+pub(super) fn certified(client_id: u8) -> Caller {
+    stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
+}
+
+fn is_missing(users: &Users, request: &AuthRequest<'_>) -> bool {
+    match *request {
+        AuthRequest::AddUser { name, .. } => !users.users.contains_key(name),
+        AuthRequest::AddRole { name } => !users.roles.contains_key(name),
+        AuthRequest::GrantRole { user, .. } => users.users.get(user).is_some_and(|user| user.roles.is_empty()),
+        AuthRequest::GrantPermission { role, .. } => users.roles.get(role).is_some_and(Vec::is_empty),
+        _ => !users.status.is_enabled,
+    }
+}
+
+/// A random request about the users and roles of tenants.
+fn random_request(users: &Users, random: &mut Random) -> Bytes {
+    let (name, role, granted) = (*random.pick(&TENANTS), *random.pick(&ROLES), *random.pick(&GRANTED_ROLES));
+    let (key, end) = *random.pick(&INTERVALS);
+    let password = format!("p{}", users.status.revision);
+    let held_role = users.users.get(name).and_then(|user| user.roles.last()).map_or(granted, String::as_str);
+    let held = users.roles.get(role).filter(|all| !all.is_empty()).map(|all| random.pick(all));
+    let request = match random.below(35) {
+        0..10 => {
+            let allow = *random.pick(&[Allow::Read, Allow::Write, Allow::Write, Allow::ReadWrite]);
+            AuthRequest::GrantPermission { role, key, end, allow }
+        }
+        10..15 => {
+            let (key, end) = held.map_or((key, end), |it| (&it.key, &it.end));
+            AuthRequest::RevokePermission { role, key, end }
+        }
+        15..19 => AuthRequest::GrantRole { user: name, role: granted },
+        19..23 => AuthRequest::RevokeRole { user: name, role: held_role },
+        23..26 => AuthRequest::SetPassword { name, password: Some(&password) },
+        26 => AuthRequest::DeleteUser { name },
+        27 => AuthRequest::DeleteRole { name: role },
+        28 => AuthRequest::Disable,
+        29 => AuthRequest::ShowUser { name },
+        30 => AuthRequest::ShowRole { name: role },
+        _ => *random.pick(&[AuthRequest::Status, AuthRequest::Users, AuthRequest::Roles]),
+    };
+    request.to_bytes()
+}
+
+impl World {
+    pub(super) fn is_tenant(&self, client_id: u8) -> bool {
+        self.scenario.workload.users && client_id > 0
+    }
+
+    /// The caller of a native connection, which logs in with its first request. A tenant knows its newest password.
+    pub(super) fn log_in(&mut self, connection: ConnectionId) -> Caller {
+        let client_id = self.connections[connection.0 as usize].client.0;
+        let (name, stranger) = (user_of(client_id), stranger(client_id));
+        let user = self.model_check.model.state().users.users.get(name);
+        let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
+            _ if client_id == 0 => certified(client_id),
+            (0..5, _) => certified(client_id),
+            (5, _) => stranger,
+            (6, _) | (_, None) => stranger.rejected(),
+            (_, Some(user)) => stranger.logged_in(name, user.version).expect("the name is valid"),
+        };
+        self.rights.logins.entry(connection).or_insert_with(log_in).clone()
+    }
+
+    /// Takes a client's next step as the administrator or as a tenant. Returns its request about users, if it has one.
+    pub(super) fn act_as_user(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
+        let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
+        let users = self.model_check.model.state().users.clone();
+        if client_id == 0 {
+            return match SETUP.iter().find(|request| is_missing(&users, request)) {
+                Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),
+                _ => (random.below(2) == 0).then(|| random_request(&users, random)),
+            };
+        }
+        let state = self.model_check.model.state();
+        let connections = self.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
+        let mut logins = connections.clone().filter_map(|connection| self.rights.logins.get(&connection));
+        let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(Right::User)).is_err());
+        match (random.below(8), connections.max()) {
+            (0..2, _) if is_logged_out => self.disconnect_client(client_id, true),
+            (2, Some(connection)) => {
+                let requests = [Admin::Status, Admin::Report, Admin::Roster, Admin::Snapshot { above: Index::ZERO }];
+                self.send_request(connection, ClientRequest::new(FIRST_TAG + number, random.pick(&requests).clone()));
+            }
+            (3, Some(connection)) => {
+                let body = self.theft(client_id, random)?;
+                self.send_request(connection, ClientRequest::new(FIRST_TAG + number, body));
+            }
+            (4, _) if users.status.is_enabled => return Some(random_request(&users, random)),
+            _ => {}
+        }
+        None
+    }
+
+    /// A request in the session of another user: a copy of his latest write, or a keep-alive.
+    fn theft(&self, client_id: u8, random: &mut Random) -> Option<Body> {
+        let key @ (session, sequence) = self.rights.latest_owned_write?;
+        let write = &self.model_check.writes[&key];
+        // Once authentication is off, the copy may be executed. The history may have its original as "not done".
+        let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);
+        let (victim, payload) = (write.callers[0].borrowed().user(), write.request.clone());
+        victim.is_some_and(|victim| victim != user_of(client_id)).then(|| match random.below(4) {
+            1.. if is_harmless => {
+                Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload }
+            }
+            _ => Body::KeepAlive { session },
+        })
+    }
+}
