@@ -260,7 +260,7 @@ impl From<AskError> for io::Error {
     }
 }
 
-fn frame_io_error(error: FrameError) -> io::Error {
+pub(super) fn frame_io_error(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
 }
 

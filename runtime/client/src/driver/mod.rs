@@ -637,8 +637,11 @@ impl Driver {
                     }
                     let peer = connection.stream.socket().peer_addr();
                     match login::login_request(self.credentials.as_ref(), self.tls.is_some(), peer) {
-                        Ok(login) => (login.and_then(|login| self.encoder.encode_for_one(&login).ok()).into_iter())
-                            .for_each(|frame| connection.stream.push(frame)),
+                        Ok(Some(login)) => match self.encoder.encode_for_one(&login) {
+                            Ok(frame) => connection.stream.push(frame),
+                            Err(error) => return self.try_next_address(key, direct::frame_io_error(error)),
+                        },
+                        Ok(None) => {}
                         Err(error) => return self.try_next_address(key, error),
                     }
                     connection.is_established = true;
