@@ -26,7 +26,7 @@ use super::{
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
-    ids::{ConnectionId, Digest, Index, NodeId, Sequence, SessionId},
+    ids::{ConnectionId, Index, NodeId, Sequence, SessionId},
     interface::Note,
     message::{Refusal, RequestKey},
     options::{Delegate, Options},
@@ -79,11 +79,7 @@ enum Throttle {
 #[derive(Clone, Debug)]
 struct ProposedBatch {
     index: Index,
-    /// It has the callers of the commands.
     batch: Batch,
-    digest: Digest,
-    /// Number of commands in the batch.
-    count: usize,
     /// When the batch's first command arrived.
     first_arrival: Time,
     proposed: Time,
@@ -99,7 +95,7 @@ impl ProposedBatch {
         let durable = self.durable.unwrap_or(self.proposed);
         Note::Slow {
             index: self.index,
-            requests: self.count as u32,
+            requests: self.batch.len() as u32,
             caller: batch.commands_with_callers().next().map(|(caller, _)| caller.to_caller()).unwrap_or_default(),
             queue: self.proposed.since(self.first_arrival),
             sync: durable.since(self.proposed),
@@ -143,7 +139,7 @@ impl RequestQueue {
     }
 
     pub(super) fn audit(&self) -> AuditResult {
-        let commands = self.proposed_batches.iter().map(|batch| batch.count).sum();
+        let commands = self.proposed_batches.iter().map(|proposed| proposed.batch.len()).sum();
         audit::compare("waiters of proposed batches", self.waiters.len(), commands)?;
         let is_unfinished = |index| Index(index) > self.executed.min(self.durable);
         let is_released = self.backlog.oldest_in_flight().is_none_or(is_unfinished);
@@ -178,16 +174,17 @@ impl RequestQueue {
     #[cold]
     fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, request: &Request) -> Option<Waiter> {
         let mut first = 0;
-        for ProposedBatch { index, batch, digest, count, .. } in &self.proposed_batches {
+        for ProposedBatch { index, batch, .. } in &self.proposed_batches {
             let is_own = |at| {
                 let (caller, _) = batch.commands_with_callers().nth(at).expect("each waiter has a command");
                 caller.has_same_principal(request.caller.borrowed())
             };
-            if let Some(at) = (0..*count).find(|at| self.waiters[first + at].write() == Some(write) && is_own(*at)) {
-                forwarding::report_positions(turn, (*index, *digest), at as u32, [&request.waiter].into_iter());
+            if let Some(at) = (0..batch.len()).find(|at| self.waiters[first + at].write() == Some(write) && is_own(*at))
+            {
+                forwarding::report_positions(turn, (*index, batch.digest()), at as u32, [&request.waiter].into_iter());
                 return Some(core::mem::replace(&mut self.waiters[first + at], request.waiter));
             }
-            first += count;
+            first += batch.len();
         }
         None
     }
@@ -230,15 +227,12 @@ impl RequestQueue {
             self.throttle = Throttle::BusySince(now);
         }
         let batch = builder.finish(cut.stamp);
-        let (digest, count) = (batch.digest(), batch.len());
-        forwarding::report_positions(turn, (index, digest), 0, waiters.range(first..));
+        forwarding::report_positions(turn, (index, batch.digest()), 0, waiters.range(first..));
         self.batch_delay.record_proposal();
         self.durable = self.durable.min(index.minus(1));
         self.proposed_batches.push_back(ProposedBatch {
             index,
             batch: batch.clone(),
-            digest,
-            count,
             first_arrival,
             proposed: now,
             durable: None,
@@ -287,8 +281,8 @@ impl RequestQueue {
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
     /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
-        while let Some(ProposedBatch { count, .. }) = self.proposed_batches.pop_front_if(|batch| batch.index <= index) {
-            self.give_up(turn, count, leader);
+        while let Some(proposed) = self.proposed_batches.pop_front_if(|proposed| proposed.index <= index) {
+            self.give_up(turn, proposed.batch.len(), leader);
         }
     }
 
@@ -324,15 +318,15 @@ impl RequestQueue {
         };
         assert!(first.index == index, "batches are applied in the order of their proposal");
         self.batch_delay.record_execution(turn.now, turn.now.since(first.proposed));
-        if first.digest != batch.digest() {
-            self.give_up(turn, first.count, leader);
+        if first.batch.digest() != batch.digest() {
+            self.give_up(turn, first.batch.len(), leader);
             return self.waiters.drain(..0);
         }
         if options.is_slow(turn.now.since(first.first_arrival)) {
             turn.note(first.slow_note(turn.now, batch));
         }
-        self.waiters.range(..first.count).for_each(|waiter| self.backlog.finish(waiter));
-        self.waiters.drain(..first.count)
+        self.waiters.range(..first.batch.len()).for_each(|waiter| self.backlog.finish(waiter));
+        self.waiters.drain(..first.batch.len())
     }
 
     /// When the next batch is ready to be proposed; `None` if it waits for an event other than a timer. A batch that is
