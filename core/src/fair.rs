@@ -29,8 +29,8 @@ impl Tenant {
 }
 
 /// Whether a tenant that holds `own` of a `total` may take more. Below `limit`, every tenant may. Above it lies a
-/// reserve of an eighth, and a tenant must hold less than what is free of that. So one tenant alone gets `limit`, the
-/// next half of the reserve, and room is left for one that holds little.
+/// reserve of an eighth, and a tenant may use it while its own amount is less than the free part. So the first tenant
+/// gets `limit`, the second gets half of the reserve, and a tenant that holds little still finds room.
 #[inline]
 pub fn has_room(own: usize, total: usize, limit: usize) -> bool {
     total < limit || own + total < limit.saturating_add(limit.div_ceil(RESERVE_DIVISOR))
@@ -58,7 +58,7 @@ impl Shares {
         self.by_tenant.iter().map(|(tenant, amount)| (*tenant, *amount)).max_by_key(|(_, amount)| *amount)
     }
 
-    /// See [`has_room`].
+    /// Whether `tenant` may take more, by the rule of [`has_room`].
     pub fn has_room(&self, tenant: Tenant, limit: usize) -> bool {
         self.total < limit || has_room(self.of(tenant), self.total, limit)
     }

@@ -43,7 +43,7 @@ pub struct HttpRequest {
     pub request: Request<Bytes>,
 }
 
-/// What waits for a call that only identifies its caller.
+/// A login or HTTP request that waits until its credentials are verified.
 enum Unidentified {
     Login(ConnectionId),
     Request(Box<HttpRequest>),

@@ -138,7 +138,7 @@ impl Clients {
         }
     }
 
-    /// See [`ClientPorts::root_on_loopback`](crate::ClientPorts::root_on_loopback).
+    /// With `root_on_loopback`, a native client on this machine is `root` unless it logs in.
     pub(crate) fn with_root_on_loopback(self, root_on_loopback: bool) -> Self {
         Self { root_on_loopback, ..self }
     }

@@ -111,7 +111,7 @@ struct LoadedFiles {
     chain: Vec<Certificate>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
-    /// See [`TlsSettings::member_names`].
+    /// The common names that never identify a user, because members have them.
     member_names: Vec<String>,
 }
 

@@ -33,7 +33,7 @@ impl Users {
         }
     }
 
-    /// See [`Service::identify`](iosdb_core::service::Service::identify).
+    /// The id that owns the caller's sessions and leases. `None` while authentication is off.
     #[inline]
     pub fn identify(&self, caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
         const MEMBER_ID: NonZeroU64 = NonZeroU64::new(u64::MAX - 1).expect("it is not zero");
