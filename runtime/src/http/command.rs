@@ -5,6 +5,7 @@
 //! | done | 200, with the reply, and its revision in the header `Ios-Revision`; see also [`keys`] |
 //! | definitely not done, because the request is not valid or too large | 400, 413 |
 //! | definitely not done, because the caller is unknown or lacks a right | 401, 403 |
+//! | definitely not done, because the user has reached his rate limit | 429 |
 //! | definitely not done, for another reason | 503 |
 //! | unknown: it may have been executed, or may be executed later, but at most once | 504 |
 
