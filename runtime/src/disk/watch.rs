@@ -150,9 +150,26 @@ pub(super) fn is_not_found(error: &io::Error) -> bool {
 
 /// Whether an open file still has its name. Checked after each write, before it is acknowledged.
 pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
+    if link_count(file).is_some_and(|links| links > 0) {
+        return Ok(true);
+    }
     let stat = fstat(file)?;
     // Some file systems do not count links. So a link count of zero only means that the name has to be checked.
     Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
+}
+
+/// Reads the link count without the timestamps, if the system can. Since Linux 6.13, reading a timestamp makes the next
+/// write update the inode, which can cost every group commit a second disk write.
+#[cfg(target_os = "linux")]
+fn link_count(file: &File) -> Option<u32> {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    let stat = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK).ok()?;
+    (stat.stx_mask & StatxFlags::NLINK.bits() != 0).then_some(stat.stx_nlink)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn link_count(_: &File) -> Option<u32> {
+    None
 }
 
 /// Whether a disk counts as stalled. `since` is the time of its last progress.
