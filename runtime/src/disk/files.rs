@@ -30,6 +30,11 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 /// make later syncs faster, because those syncs need not change the file's extents. But on a disk that exceeds this
 /// limit, writing the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
+/// If the average group commit is larger than this, a new file is only allocated. Zeroing would write the whole log
+/// twice, to save each sync a metadata update of about this size.
+const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
+/// The moving average of the size of group commits covers about this many of them.
+const AVERAGED_COMMITS: usize = 64;
 
 /// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
 /// blocks of a folio on every later write into it. With larger writes, those checks took 2.5% of the time of a single
@@ -209,9 +214,10 @@ impl Files {
     fn write_zeros(&self, file: &mut File, mut range: Range<u64>, mut clock: impl FnMut() -> Time) -> io::Result<()> {
         let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(range.end as usize)];
         let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
+        let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
         while !range.is_empty() {
             let piece_start = clock();
-            if piece_start.since(start) > ZEROING_TIMEOUT && allocate_zeros(file, &range)? {
+            if (has_large_commits || piece_start.since(start) > ZEROING_TIMEOUT) && allocate_zeros(file, &range)? {
                 break;
             }
             let piece = piece_max.min((range.end - range.start) as usize);
@@ -265,8 +271,14 @@ impl Files {
         if !is_linked(&self.folder, id, &file.file)? {
             return Err(io::ErrorKind::NotFound.into());
         }
+        let mut state = self.health.state();
+        if let FileId::Segment(_) = id {
+            let bytes: usize = writes.iter().map(|(_, bytes)| bytes.len()).sum();
+            state.average_commit_bytes =
+                (state.average_commit_bytes * (AVERAGED_COMMITS - 1) + bytes) / AVERAGED_COMMITS;
+        }
         // Only a successful write gets here, so a file whose write failed is not kept open.
-        let files = &mut self.health.state().open_files;
+        let files = &mut state.open_files;
         if files.len() == OPEN_FILES_MAX {
             files.remove(0);
         }

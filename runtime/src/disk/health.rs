@@ -29,6 +29,8 @@ pub(super) struct HealthState {
     pub(super) open_files: Vec<(FileId, OpenFile)>,
     /// The system refused `O_DIRECT`, so writes go through the page cache.
     pub(super) is_direct_io_refused: bool,
+    /// The moving average of the size of group commits.
+    pub(super) average_commit_bytes: usize,
     /// All files that must exist.
     pub(super) expected_files: BTreeSet<FileId>,
     /// Why all writes are blocked, according to the watcher thread.

@@ -266,3 +266,23 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
     // The clock is read twice for each piece, and all pieces have the smallest size.
     assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }
+
+#[test]
+fn zeros_are_written_only_while_group_commits_are_small() {
+    let (root, files) = fixture();
+    assert_eq!(
+        files.perform(&DiskAction::Create { file: SEGMENT, size: 1 << 20, head: Bytes::new() }),
+        DiskResult::Done
+    );
+    let path = path_of(&root, FileId::Segment(2));
+    for (commit_bytes, is_large) in [(2 * ZEROING_COMMIT_BYTES_MAX, true), (100, false)] {
+        let commit = DiskAction::Write { file: SEGMENT, writes: vec![(0, vec![1; commit_bytes].into())] };
+        (0..AVERAGED_COMMITS).for_each(|_| assert_eq!(files.perform(&commit), DiskResult::Done));
+        fs::write(&path, vec![7; 1 << 20]).unwrap();
+        let mut file = File::options().write(true).open(&path).unwrap();
+        let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
+        files.write_zeros(&mut file, 0..2 << 20, || Time::ZERO).unwrap();
+        assert!(fs::read(&path).unwrap() == vec![0; 2 << 20]);
+        assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { 0 } else { 2 << 20 });
+    }
+}
