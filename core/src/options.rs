@@ -66,9 +66,9 @@ pub struct Options {
     /// `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// The threshold in bytes of two more rules for taking a snapshot. Zero turns both rules off.
-    /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. This
-    ///   rule keeps the log on disk and the work of a restart proportional to the size of the state. It
-    ///   also means that snapshots never write more bytes than the log does.
+    /// - The log has grown by this many bytes since the last snapshot, and by at least the size of that snapshot. If
+    ///   the state exceeds 32 MiB, the log must also have grown by the state's size. This rule keeps the log on disk
+    ///   and the work of a restart proportional to the state, and the cost of snapshots proportional to the writes.
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At

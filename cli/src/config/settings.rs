@@ -176,9 +176,10 @@ settings! {
     /// `snapshot_growth` and `length` cause snapshots.
     snapshot_interval: number() => file.options.snapshot_interval;
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least that
-    /// snapshot's size. So restart time and log size follow the size of the state, and snapshots never write more bytes
-    /// than the log. A compaction triggers a snapshot too, if the discarded history is at least this size and at least
-    /// half the size of the remaining state. Zero turns both rules off.
+    /// snapshot's size (or by the size of the state, if that is larger and above 32 MiB). So restart time and log size
+    /// follow the size of the state, and the cost of snapshots follows the writes. A compaction triggers a snapshot
+    /// too, if the discarded history is at least this size and at least half the size of the remaining state. Zero
+    /// turns both rules off.
     snapshot_growth: size() => file.options.snapshot_growth;
     /// The maximum number of batches in the log. At half of it a snapshot is taken. At the limit, the leader refuses
     /// writes as overloaded until a snapshot is complete. The limit must allow for all batches that are written while a

@@ -64,6 +64,20 @@ fn a_member_stays_within_its_memory_budget_also_after_a_restart() {
 }
 
 #[test]
+fn a_growing_state_gets_its_next_snapshot_only_after_overwrites() {
+    let cluster = Cluster::start(1, "[node]\nmemory = \"1GiB\"\nsnapshot_growth = \"20MiB\"\n");
+    cluster.leader();
+    let client = iosdb_client::Store::new([cluster.client_address(0)], std::time::Duration::from_secs(15)).unwrap();
+    let write_keys = |count| (0..count).for_each(|key| _ = client.put(format!("{key}"), vec![0; MIB]).unwrap());
+    let snapshots = || metric(&cluster, 0, "ios_events_total{event=\"snapshot_taken\"}");
+    write_keys(100);
+    eventually("the first 20 MiB are in a snapshot", || snapshots() > 0.0);
+    assert_eq!(snapshots(), 1.0);
+    write_keys(25);
+    eventually("the log has outgrown the state", || snapshots() == 2.0);
+}
+
+#[test]
 fn revisions_are_compacted_after_history_time() {
     let cluster = Cluster::start(1, "[node]\nmemory = \"128MiB\"\nhistory_time = \"1s\"\n");
     cluster.leader();

@@ -61,8 +61,10 @@ impl<S: Service> Node<S> {
 
     #[inline]
     pub(super) fn begin_snapshot_if_due(&mut self, out: &mut Vec<Output>) {
-        let index = self.applied;
-        if self.phase == Phase::Running && self.with_turn(out, |replica, turn| replica.snapshot_is_due(turn, index)) {
+        let (index, state_bytes) = (self.applied, self.machine.service().size());
+        if self.phase == Phase::Running
+            && self.with_turn(out, |replica, turn| replica.snapshot_is_due(turn, index, state_bytes))
+        {
             self.begin_snapshot(out, index);
         }
     }

@@ -372,16 +372,16 @@ impl Replica {
 
     // ---- Taking snapshots, and compaction.
 
-    /// Whether a snapshot of the state at `applied` is due.
+    /// Whether a snapshot of the state at `applied` is due. `state_bytes` is the current size of that state.
     #[inline]
-    pub fn snapshot_is_due(&self, turn: &Turn, applied: Index) -> bool {
+    pub fn snapshot_is_due(&self, turn: &Turn, applied: Index, state_bytes: u64) -> bool {
         let journal = &turn.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |seal| (seal.index, seal.length));
         journal.can_write_snapshots()
             && !self.snapshots.has_lost_state
             && journal.draft_index().is_none()
             && applied > newest
-            && self.wants_snapshot(turn.now, newest, length, applied)
+            && self.wants_snapshot(turn.now, newest, length, applied, state_bytes)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
@@ -389,13 +389,15 @@ impl Replica {
         self.snapshots.bytes_added_at_latest = self.log.bytes_added();
     }
 
-    fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index) -> bool {
+    fn wants_snapshot(&self, now: Time, newest: Index, length: u64, applied: Index, state_bytes: u64) -> bool {
         let interval = self.options.snapshot_interval;
         // True if a multiple of the interval lies above `newest` and at or below `applied`.
         let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0 && length <= LARGE_SNAPSHOT_BYTES;
         let (growth, grown) =
             (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
-        let by_growth = growth > 0 && grown >= growth.max(length) && grown >= self.deferred_growth(now, length);
+        // While the state grows, the next snapshot is larger than the last one, and most of the log is live data.
+        let next_length = length.max(state_bytes);
+        let by_growth = growth > 0 && grown >= growth.max(length) && grown >= self.deferred_growth(now, next_length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
