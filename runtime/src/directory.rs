@@ -68,6 +68,8 @@ pub struct Directory {
     folder: Folder,
     /// The locked file. `None` if the directory was opened read-only and has no lock file.
     _lock: Option<File>,
+    /// The file of the latest read. It stays open because the kernel tracks read-ahead for each open file.
+    last_read: Option<(FileId, File)>,
 }
 
 #[derive(Debug)]
@@ -333,7 +335,7 @@ impl Directory {
 
     fn with_lock(path: &Path, lock: Option<File>) -> Result<Self, DirectoryError> {
         let folder = Folder::open(path).map_err(unusable(path, "open"))?;
-        Ok(Self { path: path.to_owned(), folder, _lock: lock })
+        Ok(Self { path: path.to_owned(), folder, _lock: lock, last_read: None })
     }
 
     fn lock(path: &Path) -> Result<Self, DirectoryError> {
@@ -508,6 +510,21 @@ fn names_in(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
+impl Directory {
+    /// Closes the file of the latest read, which would otherwise keep its disk space after its removal.
+    pub(crate) fn finish_reading(&mut self) {
+        self.last_read = None;
+    }
+
+    fn open_for_reading(&mut self, id: FileId) -> io::Result<&File> {
+        let file = match self.last_read.take().filter(|(last, _)| *last == id) {
+            Some((_, file)) => file,
+            None => retry_on_shortage(|| self.folder.file(id, OFlags::RDONLY))?,
+        };
+        Ok(&self.last_read.insert((id, file)).1)
+    }
+}
+
 impl ReadDisk for Directory {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let mut files = Vec::new();
@@ -529,7 +546,7 @@ impl ReadDisk for Directory {
     }
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
-        let file = retry_on_shortage(|| self.folder.file(file, OFlags::RDONLY)).map_err(|error| disk_error(&error))?;
+        let file = self.open_for_reading(file).map_err(|error| disk_error(&error))?;
         let mut bytes = vec![0; length];
         let mut filled = 0;
         while filled < length {

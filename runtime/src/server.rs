@@ -403,6 +403,7 @@ fn open_node<S: Service>(
     let genesis = directory.genesis(&config.configuration);
     let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options: config.options.clone() };
     let node = Node::open(node_config, service, seed, now, directory);
+    directory.finish_reading();
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
     if let Err(error) = directory.record_genesis(&genesis) {
         tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
