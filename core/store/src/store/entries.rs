@@ -59,6 +59,11 @@ impl Entries {
         Some(&self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE].1)
     }
 
+    /// The stored key and its entry, if a hint points to them. `None` does not mean that the key is absent.
+    pub fn get_hinted(&self, key: &[u8]) -> Option<&(Key, Entry)> {
+        self.get_slot(self.hinted_slot(key, xxh3_64(key))?)
+    }
+
     /// The stored key and its entry. `hash` is the hash of the key.
     pub fn get_mut(&mut self, key: &[u8], hash: u64) -> Option<(&Key, &mut Entry)> {
         let slot = match self.hinted_slot(key, hash) {

@@ -228,6 +228,18 @@ impl Store {
         keys: Keys<'s>,
         view: ReadView,
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
+        // Most reads and conditions are about the current entry of one key, which needs no search in the ordered map.
+        let hinted = if let Keys::One(key) = keys { self.entries.get_hinted(key) } else { None };
+        let mut hinted = hinted.filter(|(_, entry)| view.includes(entry.metadata.modified, entry.change));
+        let mut scan = hinted.is_none().then(|| self.scan(keys, view));
+        core::iter::from_fn(move || match &mut scan {
+            Some(scan) => scan.next(),
+            None => hinted.take().map(|(key, entry)| (key, Some(entry))),
+        })
+    }
+
+    /// Like [`Store::entries_at`], by merging the current keys with the deleted keys of the history.
+    fn scan<'s>(&'s self, keys: Keys<'s>, view: ReadView) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
         let (history, from) = (&self.history, Key::new(keys.first()));
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
         // A read of the current state skips deleted keys.

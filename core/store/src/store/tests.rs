@@ -372,6 +372,22 @@ fn old_revisions_are_read_until_they_are_compacted() {
     assert_eq!(harness.run_one(read_all_at(50)), states[4]);
 }
 
+/// With this many keys, single keys are found by their hash, and ranges in the ordered map.
+#[test]
+fn single_key_reads_agree_with_range_reads_at_every_revision() {
+    let mut harness = Harness::default();
+    let keys: Vec<[u8; 2]> = (0..100).map(|key| [key, 0]).collect();
+    for (step, value) in [(1, Some(b"1")), (2, Some(b"2")), (3, None), (5, Some(b"3"))] {
+        let keys = keys.iter().step_by(step).map(|key| &key[..1]);
+        harness.run(&keys.map(|key| value.map_or(Operation::delete(key), |value| put(key, value))).collect::<Vec<_>>());
+    }
+    assert!(keys.iter().filter(|key| harness.store.entries.get_hinted(&key[..1]).is_some()).count() > 20);
+    for (end, at) in keys.iter().flat_map(|key| (0..=5).map(move |at| (key, Revision(at)))) {
+        let mut read = |keys| harness.run(&[Operation::Range(Range { at, ..Range::new(keys) })]);
+        assert_eq!(read(Keys::One(&end[..1])), read(Keys::Between(&end[..1], end)), "{end:?} at {at}");
+    }
+}
+
 #[test]
 fn the_history_is_compacted_when_it_is_too_large() {
     let mut harness = Harness { store: Store { history_bytes: 10_000, ..Store::default() }, ..Harness::default() };
