@@ -62,6 +62,7 @@ impl Pair<'_> {
 
 impl<'a> Codec<'a> for Pair<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve(PAIR_OVERHEAD_BYTES + self.key.len() + self.value.len());
         push_bytes(out, self.key);
         push_bytes(out, self.value);
         self.metadata.encode(out);
