@@ -134,11 +134,10 @@ pub struct Cost {
     pub disk_bytes: f64,
 }
 
-impl Cost {
-    /// Bytes that one member wrote for each byte put, by both counters.
-    fn write_amplification(&self) -> Vec<f64> {
-        [self.written_bytes, self.disk_bytes].map(|bytes| bytes / 3.0 / self.put_bytes).into()
-    }
+/// Bytes that one member wrote for each byte put during these phases, by both counters.
+fn write_amplification(phases: &[&Cost]) -> Vec<f64> {
+    let sum = |bytes: fn(&Cost) -> f64| phases.iter().copied().map(bytes).sum::<f64>();
+    [sum(|it| it.written_bytes), sum(|it| it.disk_bytes)].map(|bytes| bytes / 3.0 / sum(|it| it.put_bytes)).into()
 }
 
 /// The state at a second of a phase. The percentiles cover the time since the previous sample.
@@ -209,7 +208,7 @@ const COUNTS: [Row; 9] = [
     ("retries of watches", |it| vec![it.stats.resumed_watches as f64]),
 ];
 
-const MEASUREMENTS: [Row; 19] = [
+const MEASUREMENTS: [Row; 20] = [
     ("preload, s", |it| vec![it.preload.seconds]),
     ("writes/s", |it| vec![it.load.writes / it.load.seconds]),
     ("writes: p50, p99, p99.9, ms", |it| percentiles(&it.stats.writes)),
@@ -227,8 +226,9 @@ const MEASUREMENTS: [Row; 19] = [
     ("final RSS, MiB", |it| Outcome::highest(it.last_sample(), |it, member| Some(it.memory[member]))),
     ("peak history, MiB", |it| Outcome::highest(&it.samples, |it, member| it.history_bytes[member])),
     ("final history, MiB", |it| Outcome::highest(it.last_sample(), |it, member| it.history_bytes[member])),
-    ("bytes written for a byte put, preload: by process, by disk", |it| it.preload.write_amplification()),
-    ("the same under load", |it| it.load.write_amplification()),
+    ("bytes written for a byte put, preload: by process, by disk", |it| write_amplification(&[&it.preload])),
+    ("the same under load", |it| write_amplification(&[&it.load])),
+    ("the same for both", |it| write_amplification(&[&it.preload, &it.load])),
 ];
 
 /// A Markdown table with a column for each system. With two systems, a last column has the ratios of their values.
