@@ -12,6 +12,10 @@
 //! the state from before both updates. Nothing relies on the lost state: the incarnation that wrote it acts on it
 //! only once both halves are durable. The incarnation that read it when opening acts only once its own first update is
 //! durable.
+//!
+//! A power loss may also restore a *newer* state than the one found, if only one of its slots is readable in the page
+//! cache. That state may list the segment that the opening is about to replace. So an opening that sees such a slot
+//! first *rolls back* the interrupted update: it writes the state that it found to all slots.
 
 use super::{
     Identity, JournalError, SnapshotSeal,
@@ -24,7 +28,7 @@ use crate::{
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -184,7 +188,8 @@ pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
     let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
     let counter = slots.iter().map(|slot| slot.counter).max().unwrap_or(0);
     let stored = newest_pair(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
-    Ok(IdentityFile { stored, counter, changes: 0, durable_changes: 0, update: None })
+    let rollback = (counter > stored.counter).then(|| Box::new(stored.clone()));
+    Ok(IdentityFile { stored, rollback, counter, changes: 0, durable_changes: 0, update: None })
 }
 
 fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
@@ -202,6 +207,8 @@ fn newest_pair(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
 pub(super) struct IdentityFile {
     /// The state in memory, including changes that are not durable yet. Its counter is that of the last update started.
     pub(super) stored: StoredIdentity,
+    /// The state found when opening, if a single slot is newer and the rollback has not started yet.
+    rollback: Option<Box<StoredIdentity>>,
     /// The highest counter on the disk.
     counter: u64,
     /// Number of changes made in memory, and how many of them are durable.
@@ -249,13 +256,21 @@ impl IdentityFile {
         self.update.as_ref().map(|update| update.since)
     }
 
-    /// Starts an update with every change made so far.
+    /// Whether an interrupted update must be rolled back before anything else is written.
+    pub(super) fn needs_rollback(&self) -> bool {
+        self.rollback.is_some()
+    }
+
+    /// Starts the rollback if one is needed, or else an update with every change made so far.
     pub(super) fn start(&mut self, now: Time, op: OpId, out: &mut Vec<Output>) {
         assert!(self.update.is_none(), "one identity update at a time");
         self.counter += 1;
         self.stored.counter = self.counter;
-        let slot = Bytes::from(block::encode(MAGIC, &self.stored));
-        let update = Update { op, since: now, last_change: self.changes, slot, is_second_half: false };
+        let (slot, last_change) = match self.rollback.take() {
+            Some(found) => (block::encode(MAGIC, &StoredIdentity { counter: self.counter, ..*found }), 0),
+            None => (block::encode(MAGIC, &self.stored), self.changes),
+        };
+        let update = Update { op, since: now, last_change, slot: slot.into(), is_second_half: false };
         out.push(update.write());
         self.update = Some(update);
     }

@@ -690,7 +690,7 @@ impl Journal {
         let creating_since =
             self.disk_full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
         let creation = creating_since.and_then(|creating_since| match self.stage {
-            WriterStage::Running | WriterStage::UpdatingIdentity { .. } => None,
+            WriterStage::Running | WriterStage::RestoringIdentity | WriterStage::UpdatingIdentity { .. } => None,
             WriterStage::Rolling { since } => Some(creating_since.max(since)),
             WriterStage::Closed | WriterStage::Creating | WriterStage::Copying => Some(creating_since),
         });

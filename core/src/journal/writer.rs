@@ -22,12 +22,15 @@ const PENDING_SLOTS_MAX: usize = 128;
 /// The state of the journal's segments.
 ///
 /// ```text
-/// Closed -> Creating -> Copying -> UpdatingIdentity -> Running -> Rolling -> UpdatingIdentity -> Running ...
+/// Closed -> [RestoringIdentity ->] Creating -> Copying -> UpdatingIdentity -> Running
+/// Running -> Rolling -> UpdatingIdentity -> Running
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriterStage {
     /// The disk has been read, and nothing is written yet.
     Closed,
+    /// An interrupted update of the identity is being rolled back.
+    RestoringIdentity,
     /// The first segment of this incarnation is being created.
     Creating,
     /// The recovered records, starting at the last seal, are being copied into this incarnation's first segment.
@@ -137,7 +140,13 @@ impl Journal {
     /// Starts every disk operation that is ready, except rounds, which wait for the end of the driver's loop iteration.
     pub(super) fn proceed(&mut self, now: Time, out: &mut Vec<Output>) {
         match self.stage {
-            WriterStage::Closed => {
+            WriterStage::Closed if self.identity.needs_rollback() => {
+                self.stage = WriterStage::RestoringIdentity;
+                let op = self.next_op();
+                self.identity.start(now, op, out);
+            }
+            WriterStage::RestoringIdentity if self.identity.waiting_since().is_some() => {}
+            WriterStage::Closed | WriterStage::RestoringIdentity => {
                 self.stage = WriterStage::Creating;
                 self.create_initial_segment(now, out);
             }
@@ -183,7 +192,7 @@ impl Journal {
     /// Whether the identity may be written. If it were written before this incarnation's first segment is complete, it
     /// would record the new incarnation together with the old segment.
     pub(super) fn may_write_identity(&self) -> bool {
-        !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
+        matches!(self.stage, WriterStage::UpdatingIdentity { .. } | WriterStage::Running | WriterStage::Rolling { .. })
     }
 
     fn segment(&self) -> &Segment {
