@@ -48,6 +48,7 @@ impl<'a> Image<'a> {
     pub(super) fn read(&mut self, offset: u64, length: u64, into: &mut Vec<u8>) -> bool {
         into.clear();
         let Some(end) = offset.checked_add(length).filter(|end| *end <= self.length) else { return false };
+        into.reserve(length as usize);
         let mut at = offset;
         while at < end {
             let piece = self.piece(at);
