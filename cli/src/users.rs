@@ -9,7 +9,7 @@ use crate::{
     output::{line, notice},
 };
 use clap::{Args, Subcommand};
-use iosdb_core::{Edit, USERS_LEVEL, rights::UserLimits, service::Access, units};
+use iosdb_core::{Edit, Span, USERS_LEVEL, rights::UserLimits, service::Access, units};
 use iosdb_store::{
     Keys,
     auth::{Allow, AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, NEEDS_UPGRADE, Permission, Quota, ROOT, Subject},
@@ -25,7 +25,7 @@ pub enum UsersCommand {
     /// Add, change or list roles, which give users their rights
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Turn authentication on or off
+    /// Turn authentication on or off, or set the lifetime of tokens
     #[command(subcommand)]
     Auth(AuthCommand),
     /// Limit the bytes below a prefix
@@ -122,6 +122,13 @@ pub enum AuthCommand {
     /// Show whether authentication is on
     #[command(before_help = "Example:\n  ios auth status")]
     Status,
+    /// Show or set how long the token of a login lasts after its last use, like etcd's --auth-token-ttl
+    #[command(before_help = "Example:\n  ios auth token-ttl 1h")]
+    TokenTtl {
+        /// From 2s to 24h. A token that exists keeps its end until it is renewed
+        #[arg(value_name = "DURATION", value_parser = units::duration_or_seconds)]
+        ttl: Option<Span>,
+    },
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -320,6 +327,11 @@ impl Session<'_> {
             AuthCommand::Enable => self.change(AuthRequest::Enable).map(|_| true)?,
             AuthCommand::Disable => self.change(AuthRequest::Disable).map(|_| false)?,
             AuthCommand::Status => self.is_enabled()?,
+            AuthCommand::TokenTtl { ttl: Some(ttl) } => return self.change(AuthRequest::SetTokenTtl(*ttl)),
+            AuthCommand::TokenTtl { ttl: None } => {
+                let AuthReply::TokenTtl(ttl) = self.ask(AuthRequest::TokenTtl)? else { return Err(unexpected()) };
+                return Ok((vec![ttl.to_string()], json!({ "ttl_ms": ttl.0 / Span::millis(1).0 })));
+            }
         };
         Ok((
             vec![format!("authentication is {}", if is_enabled { "on" } else { "off" })],

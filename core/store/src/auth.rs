@@ -4,7 +4,7 @@
 
 use crate::codec::{Codec, Cursor, push_bytes};
 use alloc::{string::String, vec::Vec};
-use core::fmt;
+use core::{fmt, ops::RangeInclusive};
 use iosdb_core::{
     Caller, Index, Span, Time,
     rights::{AuthStatus, Right, UserLimits},
@@ -20,8 +20,10 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
     ("ios:backup", Right::Backup),
     ("ios:operator", Right::Operate),
 ];
-/// A token ends this long after it was issued or renewed, in log time.
-pub const TOKEN_TTL: Span = Span::secs(600);
+/// A token ends this long after it was issued or renewed, in log time, until [`AuthRequest::SetTokenTtl`].
+pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
+/// In an idle cluster, log time advances in steps. A shorter lifetime would pass before a member could renew the token.
+pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
 /// Why a member refuses these requests while older programs may be in its cluster.
 pub const NEEDS_UPGRADE: &str = "users need a cluster of level 3; `ios cluster upgrade` raises the level";
 
@@ -157,11 +159,14 @@ pub enum AuthRequest<'a> {
         limit: Option<u64>,
     },
     Quotas,
+    /// Applies to the tokens that are issued or renewed from now on.
+    SetTokenTtl(Span),
+    TokenTtl,
 }
 
 impl AuthRequest<'_> {
     pub fn writes(&self) -> bool {
-        use AuthRequest::{Check, PasswordOf, Quotas, Roles, ShowLimits, ShowRole, ShowToken, ShowUser, Status, Users};
+        use AuthRequest::*;
         !matches!(
             self,
             Status
@@ -174,6 +179,7 @@ impl AuthRequest<'_> {
                 | ShowToken { .. }
                 | ShowLimits { .. }
                 | Quotas
+                | TokenTtl
         )
     }
 }
@@ -192,15 +198,17 @@ pub enum AuthReply {
     },
     /// Members that have applied this index know the token.
     Issued(Index),
-    /// The token is valid until the log time `end`, while the password has this `version`.
+    /// The token is valid until the log time `end`, while the password has this `version`. A renewal lasts `ttl`.
     Token {
         user: String,
         version: u64,
         end: Time,
+        ttl: Span,
     },
     Failed(AuthError),
     Limits(UserLimits),
     Quotas(Vec<Quota>),
+    TokenTtl(Span),
 }
 
 /// The reason why an [`AuthRequest`] has changed nothing.
@@ -226,6 +234,7 @@ pub enum AuthError {
     QuotaNotFound,
     NestedQuota,
     RootHasNoLimits,
+    InvalidTokenTtl,
 }
 
 impl fmt::Display for AuthError {
@@ -250,6 +259,7 @@ impl fmt::Display for AuthError {
             Self::QuotaNotFound => "this prefix has no quota; see `ios quota list`",
             Self::NestedQuota => "one prefix with a quota must not begin with another; see `ios quota list`",
             Self::RootHasNoLimits => "root can have no limits, because it may have to lift those of others",
+            Self::InvalidTokenTtl => "the lifetime of tokens must be within 2s to 24h",
             Self::TooLarge => {
                 return write!(
                     f,

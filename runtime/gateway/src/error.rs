@@ -179,6 +179,7 @@ impl From<AuthError> for Error {
             | AuthError::InvalidName
             | AuthError::TooLarge
             | AuthError::QuotaNotFound
+            | AuthError::InvalidTokenTtl
             | AuthError::NestedQuota
             | AuthError::RootHasNoLimits => {
                 return Error::with_text(InvalidArgument, error.to_string());

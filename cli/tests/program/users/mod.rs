@@ -134,6 +134,18 @@ fn built_in_roles_suffice_and_no_file_has_a_secret() {
 }
 
 #[test]
+fn an_unused_token_ends_after_the_lifetime_that_root_has_set() {
+    let (cluster, leader) = protected(1);
+    as_root(&cluster, &["auth", "token-ttl", "2"]);
+    assert_eq!(code_and_text(&mut command_of(&cluster, "eve", &["auth", "token-ttl"])), (0, "2s\n".to_owned()));
+    let header = format!("token: {}\r\n", token(cluster.etcd_address(leader), "root"));
+    eventually("the token ends", || {
+        std::thread::sleep(Duration::from_secs(3));
+        ask(cluster.http_address(leader), "GET /keys/k", &header, b"").0 == 401
+    });
+}
+
+#[test]
 fn a_lost_password_is_replaced_on_the_machine_of_any_member() {
     let (mut cluster, leader) = protected(3);
     let follower = (leader + 1) % 3;

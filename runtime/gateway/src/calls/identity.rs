@@ -19,12 +19,12 @@ use iosdb_core::{
     message::ReadMode,
     rights::{AuthStatus, Right},
 };
-use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TOKEN_TTL, TokenHash};
+use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash};
 use sha2::{Digest, Sha256};
 
 const CACHED_TOKENS_MAX: usize = 4096;
-/// For how long a token is accepted without asking the store again, in log time.
-const CACHE_TTL: Span = Span::secs(60);
+/// For this fraction of its lifetime, a token is accepted without asking the store again.
+const CACHE_TTL_DIVISOR: u64 = 10;
 const STALE: ExecutionMode = ExecutionMode::Read(ReadMode::Stale);
 const LINEARIZABLE: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
@@ -197,8 +197,9 @@ impl Call {
         // A member that is behind the token must not judge it by its own state, even if it cannot reach a leader.
         let mode = if index > applied { LINEARIZABLE } else { STALE };
         let found = auth_reply(&self.as_member().execute(mode, AuthRequest::ShowToken { hash }.to_bytes()).await?.1)?;
-        let Ok(AuthReply::Token { user, version, end }) = found else { return Ok(self.caller.rejected()) };
-        if end.since(now) < Span(TOKEN_TTL.0 / 2 + CACHE_TTL.0) {
+        let Ok(AuthReply::Token { user, version, end, ttl }) = found else { return Ok(self.caller.rejected()) };
+        let cache_ttl = Span(ttl.0 / CACHE_TTL_DIVISOR);
+        if end.since(now) < Span(ttl.0 / 2) + cache_ttl {
             let deadline = self.now() + super::REQUEST_TIMEOUT;
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
@@ -206,7 +207,7 @@ impl Call {
         if tokens.len() == CACHED_TOKENS_MAX {
             tokens.pop_first();
         }
-        tokens.insert(hash, CachedToken { user, version, until: end.min(now + CACHE_TTL), revision });
+        tokens.insert(hash, CachedToken { user, version, until: end.min(now + cache_ttl), revision });
         Ok(caller)
     }
 

@@ -63,11 +63,17 @@ fn a_member_that_lags_catches_up_with_a_token_and_a_bad_one_hides_the_certificat
 
 #[test]
 fn a_token_lasts_while_it_is_used() {
-    let world = &mut world();
-    for (pause, user) in [(299, Some("root")); 6].into_iter().chain([(601, None)]) {
-        world.wait(Span::secs(pause));
-        world.execute(Access::Write, &AuthRequest::Status.to_bytes()).unwrap();
-        assert_eq!(read_with(world, "secret.4").0.borrowed().user(), user);
+    for ttl in [10, 600, 3000] {
+        let world = &mut world();
+        let renewal = AuthRequest::RenewToken { hash: Sha256::digest("secret").into() };
+        for request in [AuthRequest::SetTokenTtl(Span::secs(ttl)), renewal] {
+            world.execute(Access::Write, &request.to_bytes()).unwrap();
+        }
+        for (pause, user) in [(ttl / 2 - 1, Some("root")); 6].into_iter().chain([(ttl + 1, None)]) {
+            world.wait(Span::secs(pause));
+            world.execute(Access::Write, &AuthRequest::Status.to_bytes()).unwrap();
+            assert_eq!(read_with(world, "secret.4").0.borrowed().user(), user, "{pause} of {ttl} s");
+        }
     }
 }
 

@@ -84,7 +84,7 @@ kinds! {
     AuthRequest<'_> {
         Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
-    } never { RenewToken SetLimits ShowLimits SetQuota Quotas };
+    } never { RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };

@@ -9,7 +9,7 @@ use iosdb_core::{
 };
 use iosdb_store::{
     Keys, List, Operation, Put, PutLease, Watch,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, Permission, ROOT, TOKEN_TTL, TokenHash},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Permission, ROOT, TokenHash},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,17 +66,17 @@ impl Users {
             }
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
-                let token = Token { user: name.into(), version, issued_at: index, end: now + TOKEN_TTL };
+                let token = Token { user: name.into(), version, issued_at: index, end: now + DEFAULT_TOKEN_TTL };
                 require(self.is_valid(&token, now), AuthError::InvalidToken)?;
                 self.tokens.insert(hash, token);
                 return Ok(AuthReply::Issued(index));
             }
             AuthRequest::RenewToken { hash } => {
-                self.token(hash, now)?.end = now + TOKEN_TTL;
+                self.token(hash, now)?.end = now + DEFAULT_TOKEN_TTL;
             }
             AuthRequest::ShowToken { hash } => {
                 let Token { user, version, end, .. } = self.token(hash, now)?.clone();
-                return Ok(AuthReply::Token { user, version, end });
+                return Ok(AuthReply::Token { user, version, end, ttl: DEFAULT_TOKEN_TTL });
             }
             AuthRequest::Enable if self.status.is_enabled => {}
             AuthRequest::Disable if !self.status.is_enabled => {}

@@ -144,12 +144,12 @@ impl<'s> Check<'s> {
     fn manages(&self, request: AuthRequest<'_>) -> bool {
         use AuthRequest::*;
         match request {
-            Status => true,
+            Status | TokenTtl => true,
             Check(right) => self.has(right),
             ShowUser { name } | ShowLimits { subject: Subject::User, name } => name == self.name,
             ShowRole { name } | ShowLimits { subject: Subject::Role, name } => self.user.roles.contains(name),
             Quotas => self.has(Right::Monitor),
-            SetLimits { .. } | SetQuota { .. } => false,
+            SetLimits { .. } | SetQuota { .. } | SetTokenTtl(_) => false,
             Enable | Disable | Users | Roles => false,
             AddUser { .. } | DeleteUser { .. } | SetPassword { .. } | GrantRole { .. } | RevokeRole { .. } => false,
             AddRole { .. } | DeleteRole { .. } | GrantPermission { .. } | RevokePermission { .. } => false,

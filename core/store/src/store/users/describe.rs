@@ -39,9 +39,10 @@ fn describe_change(request: AuthRequest<'_>) -> Option<String> {
         SetLimits { subject, name, limits } => format!("limit {subject:?} {name} to {limits:?}"),
         SetQuota { prefix, limit: None } => format!("remove the quota of \"{}\"", prefix.escape_ascii()),
         SetQuota { prefix, limit: Some(limit) } => format!("set the quota of \"{}\" to {limit}", prefix.escape_ascii()),
+        SetTokenTtl(ttl) => format!("set the lifetime of tokens to {ttl}"),
         RevokePermission { role, key, end } => format!("revoke {} from {role}", keys(key, end)),
         Status | ShowUser { .. } | Users | ShowRole { .. } | Roles | Check(_) => return None,
         PasswordOf { .. } | IssueToken { .. } | RenewToken { .. } | ShowToken { .. } => return None,
-        ShowLimits { .. } | Quotas => return None,
+        ShowLimits { .. } | Quotas | TokenTtl => return None,
     })
 }

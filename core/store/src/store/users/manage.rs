@@ -2,12 +2,12 @@
 
 use super::{User, Users, roles::Role, tokens::Token};
 use crate::auth::{
-    AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, FIELD_BYTES_MAX, NAMES_MAX, PERMISSIONS_OF_ROLE_MAX, Permission,
-    ROLE_BYTES_MAX, ROLES_OF_USER_MAX, ROOT, Subject, TOKEN_TTL, TokenHash,
+    AuthError, AuthReply, AuthRequest, BUILT_IN_ROLES, DEFAULT_TOKEN_TTL, FIELD_BYTES_MAX, NAMES_MAX,
+    PERMISSIONS_OF_ROLE_MAX, Permission, ROLE_BYTES_MAX, ROLES_OF_USER_MAX, ROOT, Subject, TokenHash, VALID_TOKEN_TTLS,
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
-use iosdb_core::{Caller, Time, rights::UserLimits, service::ApplyContext};
+use iosdb_core::{Caller, Span, Time, rights::UserLimits, service::ApplyContext};
 
 const BUILT_IN_PREFIX: &str = "ios:";
 
@@ -40,20 +40,21 @@ impl Users {
                 .map(|user| AuthReply::Password { hash: user.password.clone(), version: user.version })?,
             AuthRequest::ShowToken { hash } => {
                 let Token { user, version, end } = self.token(&hash, log_time)?.clone();
-                AuthReply::Token { user, version, end }
+                AuthReply::Token { user, version, end, ttl: self.token_ttl() }
             }
             AuthRequest::ShowLimits { subject: Subject::User, name } => {
                 AuthReply::Limits(self.limits_of_user(name, self.user(name)?))
             }
             AuthRequest::ShowLimits { subject, name } => AuthReply::Limits(self.limits_set_for(subject, name)),
             AuthRequest::Quotas => AuthReply::Quotas(self.quotas.list()),
+            AuthRequest::TokenTtl => AuthReply::TokenTtl(self.token_ttl()),
             _ => AuthReply::Done,
         })
     }
 
     /// Executes any request. After an error, nothing has changed.
     pub fn execute(&mut self, request: AuthRequest<'_>, at: &ApplyContext) -> Result<AuthReply, AuthError> {
-        let end = at.log_time + TOKEN_TTL;
+        let end = at.log_time + self.token_ttl();
         match request {
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
@@ -111,6 +112,7 @@ impl Users {
                 self.set_limits(subject, name, limits);
             }
             AuthRequest::SetQuota { prefix, limit } => self.quotas.set(prefix, limit)?,
+            AuthRequest::SetTokenTtl(ttl) => self.set_token_ttl(ttl)?,
             AuthRequest::SetPassword { name, password } => {
                 let user = self.user(name)?.clone();
                 self.set_user(name, User { password: password.map(String::from), version: revision.get(), ..user })?;
@@ -194,6 +196,16 @@ impl Users {
     fn role(&self, name: &str) -> Result<&Role, AuthError> {
         require(!name.starts_with(BUILT_IN_PREFIX), AuthError::BuiltInRole)?;
         self.roles.get(name).ok_or(AuthError::RoleNotFound)
+    }
+
+    fn token_ttl(&self) -> Span {
+        self.token_ttl.get(&()).copied().unwrap_or(DEFAULT_TOKEN_TTL)
+    }
+
+    pub(super) fn set_token_ttl(&mut self, ttl: Span) -> Result<(), AuthError> {
+        require(VALID_TOKEN_TTLS.contains(&ttl), AuthError::InvalidTokenTtl)?;
+        self.token_ttl.set((), Some(ttl));
+        Ok(())
     }
 
     fn token(&self, hash: &TokenHash, log_time: Time) -> Result<&Token, AuthError> {

@@ -19,7 +19,7 @@ use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
 use iosdb_core::{
-    CallerRef, LeaseId, Time,
+    CallerRef, LeaseId, Span, Time,
     audit::{self, AuditResult},
     fair::{Shares, Tenant},
     rights::AuthStatus,
@@ -39,6 +39,7 @@ const TOKEN: u8 = 67;
 const OWNER: u8 = 68;
 const LIMITS: u8 = 69;
 const QUOTA: u8 = 70;
+const TOKEN_TTL: u8 = 71;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct User {
@@ -59,6 +60,8 @@ pub(super) struct Users {
     users: Table<String, User, USER>,
     roles: Table<String, Role, ROLE>,
     tokens: Tokens,
+    /// Has no row until an administrator sets the lifetime.
+    token_ttl: Table<(), Span, TOKEN_TTL>,
     /// The id of the user who has granted each lease. A lease from a time without authentication has none.
     owners: Table<u64, NonZeroU64, OWNER>,
     /// The number of leases of each owner.
@@ -77,7 +80,7 @@ impl Users {
 
     pub fn hash_with(&self, state: u64) -> u64 {
         let AuthStatus { is_enabled, revision } = self.status;
-        let users = self.users.hash ^ self.limits.hash ^ self.quotas.limits.hash;
+        let users = self.users.hash ^ self.limits.hash ^ self.quotas.limits.hash ^ self.token_ttl.hash;
         let tables = [users, self.roles.hash, self.tokens.table.hash, self.owners.hash];
         if revision == 0 { state } else { hash_words([state, is_enabled.into(), revision, hash_words(tables)]) }
     }
@@ -117,6 +120,7 @@ impl Users {
         self.owners.capture(is_wanted);
         self.limits.capture(is_wanted);
         self.quotas.limits.capture(is_wanted);
+        self.token_ttl.capture(is_wanted);
     }
 
     /// Appends the next part of the snapshot. Returns `None` after the last one.
@@ -133,6 +137,7 @@ impl Users {
             .or_else(|| self.owners.snapshot_next(part))
             .or_else(|| self.limits.snapshot_next(part))
             .or_else(|| self.quotas.limits.snapshot_next(part))
+            .or_else(|| self.token_ttl.snapshot_next(part))
     }
 
     /// Restores one part. Returns `None` if the part is invalid.
@@ -157,6 +162,7 @@ impl Users {
             QUOTA => {
                 self.quotas.limits.decode(row).and_then(|(prefix, limit)| self.quotas.set(&prefix, Some(limit)).ok())?
             }
+            TOKEN_TTL => self.token_ttl.decode(row).and_then(|((), ttl)| self.set_token_ttl(ttl).ok())?,
             _ => return None,
         }
         Some(())
@@ -174,6 +180,7 @@ impl Users {
         audit::compare("leases of each owner", &self.lease_counts, &owners.collect())?;
         self.limits.audit(has_snapshot)?;
         self.quotas.limits.audit(has_snapshot)?;
+        self.token_ttl.audit(has_snapshot)?;
         self.tokens.audit(has_snapshot)
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     Compare, ExecutionError, Keys, List, Operation, OperationReply, Order, Part, Put, PutLease, Range, Relation, Reply,
     SortBy, Store, Target, Watch,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, Subject, TOKEN_TTL},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Subject},
     encode_list,
 };
 use alloc::{vec, vec::Vec};
@@ -128,10 +128,10 @@ fn a_login_ends_with_its_password() {
 fn tokens_expire_and_are_bounded() {
     let mut it = Harness::new();
     assert!(it.issue(1).is_ok() && it.issue(2).is_ok());
-    it.now = Time(TOKEN_TTL.0 - 1);
+    it.now = Time(DEFAULT_TOKEN_TTL.0 - 1);
     it.ask(&Caller::member(), AuthRequest::RenewToken { hash: [2; 32] }).unwrap();
-    assert_eq!(it.store.next_expiry(), Some(Time(TOKEN_TTL.0)));
-    it.now = Time(TOKEN_TTL.0);
+    assert_eq!(it.store.next_expiry(), Some(Time(DEFAULT_TOKEN_TTL.0)));
+    it.now = Time(DEFAULT_TOKEN_TTL.0);
     assert!(!it.has_token(1) && it.has_token(2));
     for number in 0..20_000_u32 {
         let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
@@ -139,6 +139,20 @@ fn tokens_expire_and_are_bounded() {
     }
     assert_eq!((it.store.users.tokens.table.len(), it.has_token(2)), (16_385, true));
     it.store.audit().unwrap();
+}
+
+#[test]
+fn root_sets_the_lifetime_of_later_tokens() {
+    let (mut it, set) = (Harness::new(), |seconds| AuthRequest::SetTokenTtl(Span::secs(seconds)));
+    assert!(it.issue(1).is_ok() && !it.may("ada", Operation::Auth(set(5))));
+    assert_eq!(it.manage(set(1)), Err(AuthError::InvalidTokenTtl));
+    it.manage(set(5)).unwrap();
+    it.reload();
+    it.issue(2).unwrap();
+    for (seconds, is_valid) in [(4, true), (5, false)] {
+        it.now = Time::ZERO + Span::secs(seconds);
+        assert_eq!((it.has_token(1), it.has_token(2)), (true, is_valid));
+    }
 }
 
 #[test]
