@@ -158,7 +158,8 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
             verdict.unwrap_or_else(|it| Verdict::Unknown(it.to_string())),
         ));
     }
-    let admitted = Certificates::watch(peers, None).map(|certificates| certificates.admitted()).map(|hosts| {
+    let admitted = Certificates::watch(peers, None).map(|certificates| certificates.admitted()).map(|lines| {
+        let hosts: Vec<_> = lines.into_iter().map(|(_, host)| host).collect();
         Verdict::fail_if(
             !hosts.is_empty(),
             format!("once they are members, remove from `admitted`: {}", hosts.join(", ")),

@@ -84,7 +84,7 @@ impl Authority {
             authority
                 .write(&format!("trust/{ca}.crt"), &ca_params(ca, &key).self_signed(&key).map_err(failed)?.pem())?;
         }
-        authority.write("trust/admitted", "# Hosts that may join as new members, one on each line.\n")?;
+        authority.write("trust/admitted", "# New members that may join, one on each line: ID HOST\n")?;
         authority.write(ISSUED, "")?;
         authority.write_revoked("")?;
         Ok(authority)

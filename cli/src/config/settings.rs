@@ -219,7 +219,7 @@ settings! {
     /// With "require", the default, other members must use TLS. The other two also serve anyone without it. With
     /// "accept", this member still connects without TLS.
     peers: values::tls_mode().optional() => file.tls.peers;
-    /// A file with one host on each line. These hosts may join although the cluster does not list them.
+    /// A file with an id and a host on each line. These members may join although the cluster does not list them.
     admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     revoked: path().optional() => file.tls.revoked;

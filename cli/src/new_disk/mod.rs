@@ -39,8 +39,8 @@ use std::{
 /// The interval at which the members are polled.
 const POLL_INTERVAL: Span = Span::millis(500);
 /// The other members close the link of a disk that they do not admit, so only their logs have the reason.
-const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add that to the file that \
-    `admitted` in [tls] names, at every member";
+const NOT_ADMITTED: &str = "this disk waits for a link to a member. If its host is new, add its id and host to \
+    the file that `admitted` in [tls] names, at every member";
 
 /// With `replace = "auto"`, refuses `--init` and the lack of certificates, whether or not the directory is empty now.
 pub fn check_options(

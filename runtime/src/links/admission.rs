@@ -7,7 +7,7 @@
 //!   may need the log of a removed one, and a removed member stops only if it learns of its removal.
 //! - The host in this member's own file, while this member catches up as a learner or a change is not complete here. It
 //!   may know the other members only from its file then. Afterwards the file may still list a removed member.
-//! - A host that an operator has admitted.
+//! - A host that an operator has admitted for that id.
 
 use iosdb_core::{NodeId, Span, Time};
 use iosdb_net::names::host_of;
@@ -59,20 +59,21 @@ impl Admission {
     pub(super) fn check(
         &self,
         peer: NodeId,
-        admitted: &[String],
+        admitted: &[(NodeId, String)],
         is_valid_for: impl Fn(&str) -> bool,
     ) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
         let in_file = self.in_file.get(&peer).filter(|_| self.is_changing || self.is_catching_up);
         let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
-        if hosts.chain(admitted.iter().map(String::as_str)).any(is_valid_for) {
+        let admitted = admitted.iter().filter(|(id, _)| *id == peer).map(|(_, host)| host.as_str());
+        if hosts.chain(admitted).any(is_valid_for) {
             return Ok(());
         }
         let problem = match self.members.get(&peer) {
             Some(address) => format!("its certificate is not valid for {}, the host of {peer}", host_of(address)),
             None => format!("{peer} is not a member"),
         };
-        Err(format!("{problem}. To let it join, add its host to the file that `admitted` in [tls] names"))
+        Err(format!("{problem}. To let it join, add its id and host to the file that `admitted` in [tls] names"))
     }
 }
 
@@ -93,13 +94,18 @@ mod tests {
     }
 
     fn admits(admission: &Admission, id: u8, host: &str) -> bool {
-        admission.check(NodeId(id), &["admitted".to_owned()], |name| name == host).is_ok()
+        admission.check(NodeId(id), &[(NodeId(7), "admitted".to_owned())], |name| name == host).is_ok()
     }
 
     #[test]
     fn a_voter_admits_a_member_at_its_own_host_and_admitted_hosts() {
         let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "admitted")].map(|(id, host)| admits(&voter(), id, host));
         assert_eq!(verdicts, [true, false, false, true]);
+    }
+
+    #[test]
+    fn an_admitted_host_cannot_claim_another_id() {
+        assert_eq!([1, 6, 7].map(|id| admits(&voter(), id, "admitted")), [false, false, true]);
     }
 
     #[test]

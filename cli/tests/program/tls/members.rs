@@ -71,7 +71,7 @@ fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refu
     eventually("it says why it waits", || cluster.log(new).contains("the file that `admitted` in [tls] names"));
     eventually("it answers, and has nothing", || cluster.status(new).is_some_and(|status| status.applied.0 == 0));
     assert!(listed(&cluster, &["learner"]).is_empty());
-    run(&cluster, &format!("echo {} >> tls/trust/admitted", cluster.addresses[3]));
+    run(&cluster, &format!("echo 3 {} >> tls/trust/admitted", cluster.addresses[3]));
     eventually("it joins", || listed(&cluster, &["learner"]) == [new]);
     cluster.ios(&["member", "add", "3"]);
     run(&cluster, ": > tls/trust/admitted");

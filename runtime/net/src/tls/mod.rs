@@ -20,6 +20,7 @@ pub use session::Session;
 
 use crate::NATIVE_ALPN;
 use certificate::{Certificate, Serial, revoked_serials};
+use iosdb_core::NodeId;
 use provider::{provider, signing_key};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
@@ -103,8 +104,8 @@ struct LoadedFiles {
     config: Arc<ServerConfig>,
     /// For connections to other members. `None` at a port for clients.
     dialer: Option<Arc<ClientConfig>>,
-    /// The hosts in [`PeerRules::admitted`].
-    admitted: Vec<String>,
+    /// The ids and hosts in [`PeerRules::admitted`].
+    admitted: Vec<(NodeId, String)>,
     /// Checks the certificate of the other side, if it needs one.
     verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.

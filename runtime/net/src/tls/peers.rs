@@ -7,6 +7,7 @@ use super::{
     Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider, read,
     verify::ClientVerifier,
 };
+use iosdb_core::NodeId;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::{
@@ -30,22 +31,28 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Unless this is empty, a member's certificate must have one of these common names.
     pub names: Vec<String>,
-    /// A file with the hosts that may connect although the cluster does not list them: one on each line.
+    /// A file with the members that may connect although the cluster does not list them: `ID HOST` on each line.
     pub admitted: Option<PathBuf>,
 }
 
 impl PeerRules {
-    /// The hosts in the file `admitted`. A comment begins with `#`.
-    pub(super) fn admitted_hosts(&self, contents: &Contents) -> Result<Vec<String>, TlsFileError> {
+    /// The ids and hosts in the file `admitted`. A comment begins with `#`.
+    pub(super) fn admitted_hosts(&self, contents: &Contents) -> Result<Vec<(NodeId, String)>, TlsFileError> {
         let Some(path) = &self.admitted else { return Ok(Vec::new()) };
         let text = String::from_utf8_lossy(&contents[path]);
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-        let host = |(line, number): (&str, usize)| match ServerName::try_from(line) {
-            Ok(_) => Ok(line.to_owned()),
-            Err(_) => Err(file_error(path, format!("line {number} must be a host name or IP address, without a port"))),
+        let host = |(line, number): (&str, usize)| {
+            let why = "must have the id of a member and its host without a port, such as: 3 10.0.0.4";
+            parse_admission(line).ok_or_else(|| file_error(path, format!("line {number} {why}")))
         };
         lines.zip(1..).filter(|(line, _)| !line.is_empty()).map(host).collect()
     }
+}
+
+fn parse_admission(line: &str) -> Option<(NodeId, String)> {
+    let (id, host) = line.split_once(char::is_whitespace)?;
+    let (id, host) = (id.parse().ok().filter(|id| *id < NodeId::LIMIT)?, host.trim_start());
+    ServerName::try_from(host).is_ok().then(|| (NodeId(id), host.to_owned()))
 }
 
 impl TlsSettings {
@@ -120,5 +127,18 @@ impl ServerCertVerifier for ListeningPeer {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_admission_has_an_id_and_a_host() {
+        assert_eq!(parse_admission("3 \t::1"), Some((NodeId(3), "::1".to_owned())));
+        for line in ["10.0.0.4", "3", "3 host:7100", "255 host", "3 one two"] {
+            assert_eq!(parse_admission(line), None, "{line}");
+        }
     }
 }

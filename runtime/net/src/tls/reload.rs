@@ -16,7 +16,7 @@ use crate::{
     log_limiter::LogLimiter,
     names::host_of,
 };
-use iosdb_core::Time;
+use iosdb_core::{NodeId, Time};
 use rustls::{
     ServerConnection,
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -130,8 +130,8 @@ impl Certificates {
         Ok(Session::new(connect(config, address)?.into(), Side::Peer).checked_by(self, &loaded))
     }
 
-    /// The hosts that an operator has admitted as members.
-    pub fn admitted(&self) -> Vec<String> {
+    /// The hosts that an operator has admitted, each for one id.
+    pub fn admitted(&self) -> Vec<(NodeId, String)> {
         self.loaded().admitted.clone()
     }
 }
