@@ -79,7 +79,7 @@ pub struct Status {
     pub last: Index,
     /// Number of requests that have changed the service's state.
     pub revision: Revision,
-    /// Hash of the state after the entry at index `applied` was executed.
+    /// Hash of the state after the entry at index `applied` was executed. Zero for a user who may not monitor.
     pub state_hash: u64,
     /// Number of open sessions.
     pub sessions: u64,

@@ -8,7 +8,7 @@ use crate::{
     ids::ConnectionId,
     interface::{Note, Output},
     limits::Limit,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role},
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
     replica::{
         Replica,
         admission::{Request, Waiter},
@@ -186,7 +186,7 @@ impl<S: Service> Node<S> {
             out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()) }));
         }
         match request {
-            Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status()) })),
+            Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
             _ if self.phase != Phase::Running => Err(Refusal::NotReady),
@@ -209,6 +209,14 @@ impl<S: Service> Node<S> {
             Admin::SnapshotBlock { seal, number } => {
                 self.request_block(out, BlockRequest { connection, tag, seal, number })
             }
+        }
+    }
+
+    /// The hash of the state depends on all values, so it would let a user test guesses about those of others.
+    fn status_for(&self, caller: &Caller) -> Status {
+        match self.machine.service().authorize(caller.borrowed(), Action::Use(Right::Monitor)) {
+            Ok(()) => self.status(),
+            Err(_) => Status { state_hash: 0, ..self.status() },
         }
     }
 

@@ -220,3 +220,13 @@ fn one_user_cannot_take_all_sessions() {
     assert_eq!(opened, 7);
     world.manage(N0, AuthRequest::DeleteUser { name: "ada" });
 }
+
+#[test]
+fn the_hash_of_the_state_needs_the_right_to_monitor() {
+    let mut world = World::new();
+    let hashes = ["ada", "root"].map(|user| match world.ask(N0, user, Admin::Status) {
+        Ok(ClientResponse::Status { status, .. }) => status.state_hash,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(hashes, [0, world.cluster.node(N0).unwrap().status().state_hash]);
+}
