@@ -1,15 +1,20 @@
 //! The queue for the hashing of passwords, which takes too long for the gateway's own thread.
 //!
-//! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and an address pauses after a wrong
-//! password. A password that was verified recently needs no job, but still waits for its turn: otherwise a fast answer
-//! would confirm guesses at any rate.
+//! The driver runs one [`PasswordJob`] at a time. Client addresses take turns, and so do the user names within an
+//! address. An address pauses after a wrong password.
+//!
+//! A password that was verified recently needs no job. It still waits for its turn if its address has just tried
+//! another password for the same user: otherwise a fast answer would confirm guesses at any rate.
 
 use crate::{
     error::{self, Error},
     ids::RequestId,
     refusals::Limit,
 };
-use iosdb_core::{Span, Time};
+use iosdb_core::{
+    Span, Time,
+    fair::{FairQueue, Tenant, has_room},
+};
 use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,6 +26,8 @@ pub const PASSWORD_BYTES_MAX: usize = 1024;
 const WAITING_MAX: usize = 4096;
 const WAITING_OF_ADDRESS_MAX: usize = 512;
 const VERIFIED_MAX: usize = 4096;
+/// The weight of a job in its fair queue. Names take turns after each job.
+const JOB_WEIGHT: usize = 4 << 10;
 const WAIT_TIMEOUT: Span = Span::secs(7);
 const FAILURE_PAUSE: Span = Span::millis(200);
 /// While a job runs, a turn is due this often, so that the driver looks for the result.
@@ -52,6 +59,7 @@ type Address = Option<IpAddr>;
 
 struct Waiting {
     request: RequestId,
+    user: Tenant,
     job: PasswordJob,
     /// Stands for the password together with its hash.
     fingerprint: Option<Fingerprint>,
@@ -60,7 +68,9 @@ struct Waiting {
 
 #[derive(Default)]
 struct Queue {
-    jobs: VecDeque<Waiting>,
+    jobs: FairQueue<Waiting>,
+    /// The users for whom this address has tried a password that is not verified. Unknown names are left out.
+    guessed: BTreeSet<Tenant>,
     paused_until: Time,
 }
 
@@ -69,7 +79,7 @@ pub(crate) struct Passwords {
     queues: BTreeMap<Address, Queue>,
     /// The address whose job runs, or ran last.
     current: Address,
-    running: Option<(RequestId, Option<Fingerprint>)>,
+    running: Option<(RequestId, Tenant, Option<Fingerprint>)>,
     /// The running job, until the driver takes it.
     pub job: Option<PasswordJob>,
     pub done: VecDeque<(RequestId, Result<Option<String>, Error>)>,
@@ -80,35 +90,42 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    pub fn submit(&mut self, now: Time, request: RequestId, address: Address, job: PasswordJob) {
+    pub fn submit(&mut self, now: Time, request: RequestId, (address, user): (Address, Tenant), job: PasswordJob) {
+        let mut fingerprint = None;
+        if let PasswordJob::Verify { password, hash: Some(hash) } = &job {
+            let digest = Sha256::new_with_prefix(Sha256::digest(hash)).chain_update(password).finalize();
+            if !self.verified.contains::<Fingerprint>(fingerprint.insert(digest.into())) {
+                self.queues.entry(address).or_default().guessed.insert(user);
+            } else if !self.queues.get(&address).is_some_and(|queue| queue.guessed.contains(&user)) {
+                return self.done.push_back((request, Ok(Some(hash.clone()))));
+            }
+        }
         let waiting: usize = self.queues.values().map(|queue| queue.jobs.len()).sum();
-        let own = self.queues.get(&address).map_or(0, |queue| queue.jobs.len());
+        let jobs = &mut self.queues.entry(address).or_default().jobs;
         // One job of each address always fits, so that a few addresses cannot lock out all others.
-        if own >= WAITING_OF_ADDRESS_MAX || own > 0 && waiting >= WAITING_MAX {
+        let fits = waiting < WAITING_MAX && has_room(jobs.usage(user).0, jobs.len(), WAITING_OF_ADDRESS_MAX);
+        if !fits && !jobs.is_empty() {
             return self.done.push_back((request, Err(OVERLOADED)));
         }
-        let fingerprint = match &job {
-            PasswordJob::Verify { password, hash: Some(hash) } => {
-                Some(Sha256::new_with_prefix(Sha256::digest(hash)).chain_update(password).finalize().into())
-            }
-            _ => None,
-        };
-        let waiting = Waiting { request, job, fingerprint, deadline: now + WAIT_TIMEOUT };
-        self.queues.entry(address).or_default().jobs.push_back(waiting);
+        jobs.push_back(user, JOB_WEIGHT, Waiting { request, user, job, fingerprint, deadline: now + WAIT_TIMEOUT });
         self.advance(now);
     }
 
     /// Ends the running job. `None` means that the driver could not run it.
     pub fn finish(&mut self, now: Time, result: Option<PasswordResult>) {
-        let Some((request, fingerprint)) = self.running.take() else { return };
+        let Some((request, user, fingerprint)) = self.running.take() else { return };
         if let Some(PasswordResult { hash, entropy }) = &result {
             self.secret = Sha256::new_with_prefix(self.secret).chain_update(entropy).finalize().into();
+            let queue = self.queues.entry(self.current).or_default();
             if hash.is_none() {
-                self.queues.entry(self.current).or_default().paused_until = now + FAILURE_PAUSE;
-            } else if self.verified.len() == VERIFIED_MAX {
-                self.verified.pop_first();
+                queue.paused_until = now + FAILURE_PAUSE;
+            } else if let Some(fingerprint) = fingerprint {
+                if self.verified.len() == VERIFIED_MAX {
+                    self.verified.pop_first();
+                }
+                self.verified.insert(fingerprint);
+                queue.guessed.remove(&user);
             }
-            self.verified.extend(fingerprint.filter(|_| hash.is_some()));
         }
         self.done.push_back((request, result.map(|result| result.hash).ok_or(OVERLOADED)));
         self.advance(now);
@@ -128,14 +145,14 @@ impl Passwords {
                 self.done.push_back((first.request, result));
             }
         }
-        self.queues.retain(|_, queue| !queue.jobs.is_empty() || queue.paused_until > now);
+        self.queues.retain(|address, queue| !queue.jobs.is_empty() || !is_ready(address, queue));
         let ready = self.queues.iter().filter(|(address, queue)| busy.is_none() && is_ready(address, queue));
         let next = ready.map(|(address, _)| *address).min_by_key(|address| (*address <= self.current, *address));
         if let Some((address, first)) =
             next.and_then(|next| Some((next, self.queues.get_mut(&next)?.jobs.pop_front()?)))
         {
             (self.current, self.running, self.job) =
-                (address, Some((first.request, first.fingerprint)), Some(first.job));
+                (address, Some((first.request, first.user, first.fingerprint)), Some(first.job));
         }
         let end_of_pause = self.queues.values().map(|queue| queue.paused_until).min();
         self.deadline = if self.running.is_some() { Some(now + POLL_INTERVAL) } else { end_of_pause };
@@ -155,8 +172,12 @@ mod tests {
     use super::*;
 
     fn submit(passwords: &mut Passwords, id: u64, host: u8, password: &str) {
-        let job = PasswordJob::Verify { password: password.into(), hash: Some("hash".into()) };
-        passwords.submit(Time::ZERO, RequestId(id), Some([10, 0, 0, host].into()), job);
+        submit_as(passwords, id, (host, "root"), password);
+    }
+
+    fn submit_as(passwords: &mut Passwords, id: u64, (host, user): (u8, &str), password: &str) {
+        let job = PasswordJob::Verify { password: password.into(), hash: Some(format!("hash of {user}")) };
+        passwords.submit(Time::ZERO, RequestId(id), (Some([10, 0, 0, host].into()), Tenant::of_user(user)), job);
     }
 
     /// Runs jobs until none is ready. Returns their number, and the requests that have ended.
@@ -169,6 +190,33 @@ mod tests {
                 .finish(now, Some(PasswordResult { hash: hash.filter(|_| password == "right"), entropy: [1; 32] }));
         }
         (jobs, passwords.done.drain(..).map(|(request, _)| request.0).collect())
+    }
+
+    #[test]
+    fn a_first_login_waits_for_one_wrong_password_of_another_user_at_its_address() {
+        let passwords = &mut Passwords::default();
+        (0..1000).for_each(|id| submit(passwords, id, 1, "wrong"));
+        run(passwords, Time::ZERO);
+        submit_as(passwords, 2000, (1, "ada"), "right");
+        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE).1, [1]);
+        assert_eq!(run(passwords, Time::ZERO + FAILURE_PAUSE.times(2)).1, [2000, 2]);
+    }
+
+    #[test]
+    fn a_verified_password_waits_only_after_a_guess_for_its_user() {
+        // With 1000 other names the queue is full, and the guess is refused at once.
+        for others in [0, 10, 1000] {
+            let passwords = &mut Passwords::default();
+            submit(passwords, 0, 1, "right");
+            run(passwords, Time::ZERO);
+            (0..others).for_each(|id| submit_as(passwords, id, (1, &id.to_string()), "wrong"));
+            for (id, password) in (2000..).zip(["right", "wrong", "right", "right"]) {
+                submit(passwords, id, 1, password);
+                passwords.advance(Time::ZERO);
+            }
+            let accepted = passwords.done.iter().filter(|(_, result)| matches!(result, Ok(Some(_))));
+            assert_eq!(accepted.map(|(request, _)| request.0).collect::<Vec<_>>(), [2000], "{others}");
+        }
     }
 
     #[test]

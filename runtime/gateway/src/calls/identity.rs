@@ -16,6 +16,7 @@ use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use iosdb_core::{
     Caller, Credentials, Index, Span, Time,
     client::ExecutionMode,
+    fair::Tenant,
     message::ReadMode,
     rights::{AuthStatus, Right},
 };
@@ -147,7 +148,8 @@ impl Call {
                 _ => (None, 0),
             };
             let is_new = refuted.replace(version) != Some(version);
-            if is_new && self.run_job(PasswordJob::Verify { password: password.clone(), hash }).await?.is_some() {
+            let job = PasswordJob::Verify { password: password.clone(), hash };
+            if is_new && self.run_job(Tenant::of_user(name), job).await?.is_some() {
                 return Ok(Some(version));
             }
         }
@@ -213,7 +215,8 @@ impl Call {
 
     pub async fn hash_password(&self, password: String) -> Result<String, Error> {
         self.check_password(&password)?;
-        self.run_job(PasswordJob::Hash { password }).await?.ok_or(error::UNEXPECTED_REPLY)
+        let job = PasswordJob::Hash { password };
+        self.run_job(self.caller.borrowed().tenant(), job).await?.ok_or(error::UNEXPECTED_REPLY)
     }
 
     fn check_password(&self, password: &str) -> Result<(), Error> {
@@ -223,9 +226,9 @@ impl Call {
         if password.len() > PASSWORD_BYTES_MAX { Err(error::PASSWORD_TOO_LONG) } else { Ok(()) }
     }
 
-    async fn run_job(&self, job: PasswordJob) -> Result<Option<String>, Error> {
+    async fn run_job(&self, user: Tenant, job: PasswordJob) -> Result<Option<String>, Error> {
         let address = self.caller.borrowed().address().map(|address| address.ip());
-        let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, address, job));
+        let request = self.start_request(|shared, id| shared.passwords.submit(shared.now, id, (address, user), job));
         match self.completion(request).await {
             Completion::Password(result) => result,
             _ => Err(error::UNEXPECTED_REPLY),
