@@ -3,6 +3,9 @@
 use core::{fmt, num::NonZeroU32};
 use serde::{Deserialize, Serialize};
 
+/// How the audit log names a request that is refused before its payload counts.
+pub(crate) const USE_OF_SESSION: &str = "use of a session";
+
 /// A right that does not depend on keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Right {

@@ -98,8 +98,8 @@ impl Display for Note {
             Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
             Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
-            Note::Denied { caller, denial } => write!(f, "Denied {denial:?} {caller}"),
-            Note::Admin { caller, request } => write!(f, "Admin {request} by {caller}"),
+            Note::Denied { caller, denial, request } => write!(f, "Denied {denial:?} {request} by {caller}"),
+            Note::Admin { caller, request, .. } => write!(f, "Admin {request} by {caller}"),
             Note::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")
             }

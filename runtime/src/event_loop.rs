@@ -15,6 +15,7 @@
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
 use crate::{
+    audit_log::AuditLog,
     clients::{Clients, EVENTS_PER_POLL, Workers},
     conditions::{self, Monitor},
     disk::Disk,
@@ -83,6 +84,7 @@ pub(crate) struct EventLoop<S> {
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
+    audit_log: AuditLog,
     /// Requests that the node has refused because of overload.
     overload_refusals: u64,
     state: LoopState,
@@ -152,6 +154,7 @@ impl<S: Service> EventLoop<S> {
             slow_log,
             host_info,
             monitor: Monitor::new(),
+            audit_log: AuditLog::default(),
             overload_refusals: 0,
             state,
         }
@@ -333,6 +336,7 @@ impl<S: Service> EventLoop<S> {
         if self.monitor.deadline() <= now {
             self.disk.expire_times(now);
             self.check_links(now);
+            self.audit_log.expire(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().refusals);
         }
@@ -377,6 +381,7 @@ impl<S: Service> EventLoop<S> {
         let mut members_changed = false;
         for output in out.drain(..) {
             self.host_info.elections.observe(now, &output);
+            self.audit_log.observe(now, &output);
             if let Output::Send { to, message: PeerMessage::Heartbeat { view, round, .. } } = &output {
                 self.peers.traffic.heartbeat_sent(now, *to, *view, *round);
             }

@@ -18,6 +18,7 @@
 //! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no protocol
 //! decisions. The simulator does not run it, so it is kept small.
 
+mod audit_log;
 mod certificates;
 mod clients;
 pub mod conditions;

@@ -131,10 +131,6 @@ impl NoteLog {
         if log_if_verbose(note) {
             return;
         }
-        if let Note::Audit { .. } | Note::Admin { .. } = note {
-            // Only a caller with the right can cause these, and none may be left out.
-            return log(note, is_voter);
-        }
         let link_peer = match note {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
@@ -174,6 +170,8 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::Reassigned { .. } => tracing::debug!(?note),
         // [`crate::slow`] logs slow requests.
         Note::Slow { .. } => {}
+        // [`crate::audit_log`] logs these.
+        Note::Audit { .. } | Note::Admin { .. } | Note::Denied { .. } => {}
         Note::Proposed { .. }
         | Note::Accepted { .. }
         | Note::Chosen { .. }
@@ -212,11 +210,6 @@ fn log(note: &Note, is_voter: bool) {
         Note::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
         Note::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
         Note::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
-        Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
-        Note::Admin { caller, request } => {
-            tracing::info!(target: "audit", %caller, %request, "administration requested")
-        }
-        Note::Denied { caller, denial } => tracing::warn!(target: "audit", %caller, ?denial, "refused"),
         Note::Whole => tracing::info!("all lost records are repaired"),
         Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
         Note::BatchUnreadable { index } => {

@@ -14,9 +14,11 @@ pub use fault::Fault;
 pub use note::{Ignored, Learned, Note, StepDown, Timer};
 
 use crate::{
+    caller::CallerRef,
     ids::{ConnectionId, NodeId, NodeSet, OpId},
     limits::Limit,
     message::{ClientRequest, ClientResponse, PeerMessage},
+    rights::Denial,
 };
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -94,6 +96,12 @@ pub enum Output {
 }
 
 impl Output {
+    /// Reports a denial for the audit log.
+    #[cold]
+    pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: Denial, request: &str) {
+        out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial, request: request.into() }));
+    }
+
     /// Appends the output that `make` builds.
     ///
     /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. It then copies

@@ -3,7 +3,7 @@
 use super::FileId;
 use crate::{
     caller::Caller,
-    ids::{ClusterId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
+    ids::{ClusterId, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, Sequence, SessionId, View},
     limits::Limit,
     message::{Admin, LinkRefusal},
     time::{Span, Time},
@@ -233,8 +233,13 @@ pub enum Note {
     /// A command was refused because of overload: its expected wait in the queue was too long, or it timed out in the
     /// queue.
     Shed,
-    /// An operator asks to transfer the leadership, to change the configuration, or to copy the state.
-    Admin { caller: Caller, request: Box<Admin> },
+    /// An operator asks to transfer the leadership, to change the configuration, or for a block of the state.
+    Admin {
+        caller: Caller,
+        request: Box<Admin>,
+        /// The connection and the tag of the answer. `None` if another member has forwarded the request.
+        client: Option<(ConnectionId, u64)>,
+    },
     /// Work was split, deferred or refused because of this limit.
     LimitReached(Limit),
     /// An evicted batch cannot be read from the disk. A snapshot will replace it.
@@ -242,7 +247,7 @@ pub enum Note {
     /// A request was executed that belongs in the audit log.
     Audit { index: Index, caller: Caller, what: Box<str> },
     /// A request was refused because of its caller.
-    Denied { caller: Caller, denial: crate::rights::Denial },
+    Denied { caller: Caller, denial: crate::rights::Denial, request: Box<str> },
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

@@ -15,7 +15,7 @@ use crate::{
         reads::Read,
         turn::Turn,
     },
-    rights::{Action, Denial, Need, Right},
+    rights::{Action, Denial, Need, Right, USE_OF_SESSION},
     service::{Access, CommandResult, Service},
     time::Time,
 };
@@ -40,7 +40,7 @@ impl<S: Service> Node<S> {
         if let Need::Right(right) = body.need()
             && let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Use(right))
         {
-            return deny(out, (connection, key), &caller, denial);
+            return deny(out, (connection, key), &caller, denial, &ClientRequest::new(tag, body).to_string());
         }
         if let Err(refusal) = self.check_limits(&caller, &body) {
             return out.push(Output::Reply { connection, response: ClientResponse::Refused { request: key, refusal } });
@@ -143,7 +143,8 @@ impl<S: Service> Node<S> {
         // A stranger adds nothing to the log. Only the leader's state is recent enough to tell who is one.
         if let Err(denial) = service.identify(caller) {
             if self.replica.role() == Role::Leader {
-                return Err(denied(out, &request.caller, denial));
+                let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
+                return Err(denied(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
             } else if request.waiter.can_change_member() {
                 return Err(Refusal::NotLeader { leader: self.replica.leader() });
             }
@@ -182,8 +183,9 @@ impl<S: Service> Node<S> {
         caller: Caller,
         request: Admin,
     ) -> RequestOutcome {
-        if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { number: 0, .. } = request {
-            out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()) }));
+        if let Admin::Transfer { .. } | Admin::ChangeMembers { .. } | Admin::SnapshotBlock { .. } = request {
+            let client = Some((connection, tag));
+            out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()), client }));
         }
         match request {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
@@ -227,11 +229,11 @@ impl<S: Service> Node<S> {
         if !has_state || self.has_outdated_rights(caller.borrowed()) {
             return Err(Refusal::NotReady);
         }
-        self.machine
-            .service()
-            .authorize(caller.borrowed(), Action::Watch(watch))
-            .map_err(|denial| denied(out, caller, denial))?;
-        let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
+        let (service, action) = (self.machine.service(), Action::Watch(watch));
+        if let Err(denial) = service.authorize(caller.borrowed(), action) {
+            return Err(denied(out, caller, denial, &service.summarize(action)));
+        }
+        let is_served = self.replica.leader().is_some() || service.is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
@@ -289,8 +291,9 @@ impl<S: Service> Node<S> {
 
     /// Evaluates a read on the current state. Returns the length of the result in bytes.
     fn answer_read(&mut self, out: &mut Vec<Output>, Read { connection, tag, caller, payload, at }: &Read) -> usize {
-        if let Err(denial) = self.machine.service().authorize(caller.borrowed(), Action::Request(payload)) {
-            deny(out, (*connection, RequestKey::Tag(*tag)), caller, denial);
+        let (service, action) = (self.machine.service(), Action::Request(payload));
+        if let Err(denial) = service.authorize(caller.borrowed(), action) {
+            deny(out, (*connection, RequestKey::Tag(*tag)), caller, denial, &service.summarize(action));
             return 0;
         }
         let mut reply = Vec::new();
@@ -311,13 +314,19 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
 
 /// Reports a denial for the audit log, and returns its refusal.
 #[cold]
-fn denied(out: &mut Vec<Output>, caller: &Caller, denial: Denial) -> Refusal {
-    out.push(Output::Note(Note::Denied { caller: caller.clone(), denial }));
+fn denied(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Refusal {
+    Output::put_denial(out, caller.borrowed(), denial, summary);
     Refusal::Denied(denial)
 }
 
-fn deny(out: &mut Vec<Output>, (connection, request): (ConnectionId, RequestKey), caller: &Caller, denial: Denial) {
-    let response = ClientResponse::Refused { request, refusal: denied(out, caller, denial) };
+fn deny(
+    out: &mut Vec<Output>,
+    (connection, request): (ConnectionId, RequestKey),
+    caller: &Caller,
+    denial: Denial,
+    summary: &str,
+) {
+    let response = ClientResponse::Refused { request, refusal: denied(out, caller, denial, summary) };
     out.push(Output::Reply { connection, response });
 }
 

@@ -83,7 +83,7 @@ impl Replica {
         }
         *latest = nonce;
         let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
-        turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }) });
+        turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
         turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
     }
 

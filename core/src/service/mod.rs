@@ -252,6 +252,11 @@ count_methods! {
             None
         }
 
+        /// Names a refused action in the audit log, briefly and without a secret. Its bytes may be malformed.
+        fn summarize(&self, _action: Action<'_>) -> String {
+            "a request".to_string()
+        }
+
         /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
         /// overload.
         fn is_urgent(&self, _request: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! Calls every method of every door without a user, with wrong credentials, and as a user without rights.
 
 use super::{as_root, basic, protected, token};
-use crate::fixture::{connect, http::ask, pages};
+use crate::fixture::{connect, eventually, http::ask, pages};
 use bytes::Bytes;
 use iosdb_core::{
     Credentials, Index, Revision, Sequence, Span,
@@ -260,4 +260,27 @@ fn sessions_have_owners_and_a_watch_ends_with_its_right() {
     assert_eq!(refusal(eve.ask(watch())), None);
     as_root(&cluster, &["role", "revoke", "r", "k"]);
     assert_eq!(refusal(eve.receive()), Some(Refusal::Denied(Denial::Forbidden)));
+}
+
+#[test]
+fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
+    let (cluster, leader) = protected(1);
+    let open = |login| Native::open(cluster.client_address(leader), login);
+    let [mut stranger, mut eve, mut root] =
+        [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
+    (0..200).for_each(|_| _ = stranger.ask(Admin::Report));
+    eve.ask(watch());
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1, length: 9, checksum: 0 };
+    (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { seal, number }));
+    let why = refusal(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
+    as_root(&cluster, &["cluster", "set", "window=9"]);
+    let count = |parts: &[&str]| {
+        cluster.log(leader).lines().filter(|line| parts.iter().all(|part| line.contains(part))).count()
+    };
+    eventually("the change is logged", || count(&["answered", "root@", "ChangeMembers epoch=2", "accepted"]) > 0);
+    assert!(count(&["requested", "root@", "window: 9"]) > 0);
+    assert_eq!(count(&["answered", "root@", "Transfer", &why]), 1);
+    assert_eq!(count(&["requested", "root@", "SnapshotBlock"]), 1);
+    assert_eq!(count(&["refused", "eve@", r#"watch \"k\""#, "Forbidden"]), 1);
+    assert!((1..40).contains(&count(&["refused", "Report", "NoUser"])));
 }

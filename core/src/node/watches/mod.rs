@@ -424,6 +424,7 @@ impl Watches {
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
         watch.is_queued = false;
         if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
+            Output::put_denial(out, watch.caller.borrowed(), denial, &service.summarize(Action::Watch(&watch.request)));
             return self.refuse(id, Refusal::Denied(denial), out);
         }
         let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };

@@ -58,7 +58,7 @@ use crate::{
     level::{FIRST_LEVEL, USERS_LEVEL},
     limits::{Limit, Limits},
     message::Refusal,
-    rights::{Action, Denial},
+    rights::{Action, Denial, USE_OF_SESSION},
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
 };
@@ -261,7 +261,7 @@ impl<S: Service> Machine<S> {
                 Ok(owner) => owner,
                 Err(refused) => {
                     let denial = if let CommandResult::Denied(denial) = refused { denial } else { Denial::Forbidden };
-                    out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial }));
+                    Output::put_denial(out, caller, denial, USE_OF_SESSION);
                     answers.push(refused);
                     continue;
                 }
@@ -332,7 +332,7 @@ impl<S: Service> Machine<S> {
                 }
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
-                        out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial }));
+                        Output::put_denial(out, caller, denial, &self.service.summarize(Action::Request(payload)));
                         return CommandResult::Denied(denial);
                     }
                     let at = ApplyContext { index, position, log_time: self.log_time, caller };

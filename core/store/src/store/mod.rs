@@ -296,6 +296,10 @@ impl Service for Store {
         if self.users.status.revision > 0 { users::describe(request, reply) } else { None }
     }
 
+    fn summarize(&self, action: Action<'_>) -> alloc::string::String {
+        users::summarize(action).unwrap_or_else(|| "a malformed request".to_string())
+    }
+
     fn revision(&self) -> Revision {
         self.revision
     }

@@ -143,6 +143,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.describe(request, reply))
         }
 
+        fn summarize(&self, action: Action<'_>) -> String {
+            delegate!(self, service => service.summarize(action))
+        }
+
         fn set_level(&mut self, level: u32) {
             delegate!(self, service => service.set_level(level));
         }

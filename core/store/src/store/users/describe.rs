@@ -1,10 +1,38 @@
-//! The lines of the audit log. They name users, roles and the keys of permissions, and never a hash or a value.
+//! The lines of the audit log. They name users, roles and keys, and never a hash or a value.
 
 use crate::{
-    List, Operation, Reply,
+    List, Operation, Range, Reply, Watch,
     auth::{AuthReply, AuthRequest},
 };
 use alloc::{format, string::String};
+use iosdb_core::rights::Action;
+
+/// A summary shows this many bytes of a key, and the details of no longer request about users.
+const SHOWN_LENGTH: usize = 200;
+
+/// Names the first operation of a refused action, with its first key.
+pub fn summarize(action: Action<'_>) -> Option<String> {
+    let with_key = |name, key: &[u8]| format!("{name} \"{}\"", key[..key.len().min(SHOWN_LENGTH)].escape_ascii());
+    let request = match action {
+        Action::Request(request) => request,
+        Action::Watch(watch) => return Some(with_key("watch", Watch::from_bytes(watch)?.keys.first())),
+        Action::Use(right) => return Some(format!("a call that needs the right {right:?}")),
+    };
+    let is_flag = |it: &_| matches!(it, Some(Operation::AllowRewrites | Operation::AllowLarge));
+    let operation = List::new(request).into_iter().find(|it| !is_flag(it))??;
+    let detailed = match operation {
+        Operation::Auth(AuthRequest::Check(right)) => summarize(Action::Use(right)),
+        Operation::Auth(change) if request.len() <= SHOWN_LENGTH => {
+            // Nothing has checked these names, and a line break would forge a line of the log.
+            describe_change(change).map(|text| text.replace(char::is_control, "?"))
+        }
+        Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => {
+            Some(with_key(operation.name(), keys.first()))
+        }
+        _ => operation.written_key().map(|key| with_key(operation.name(), key)),
+    };
+    Some(detailed.unwrap_or_else(|| operation.name().into()))
+}
 
 /// Describes a request that has changed users, roles, alarms or the extent of the history.
 pub fn describe(request: &[u8], reply: &[u8]) -> Option<String> {

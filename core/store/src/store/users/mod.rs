@@ -13,7 +13,7 @@ mod table;
 mod tests;
 mod tokens;
 
-pub(super) use describe::describe;
+pub(super) use describe::{describe, summarize};
 
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};

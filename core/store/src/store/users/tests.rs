@@ -483,3 +483,13 @@ fn sorting_long_values_counts_against_the_keys_of_a_request() {
     });
     assert_eq!(failure, [None, Some(ExecutionError::TooLarge)]);
 }
+
+#[test]
+fn the_summary_of_a_refused_request_is_one_short_line_without_a_secret() {
+    let summary = |operation| Store::default().summarize(Action::Request(&encode_list(&[operation])));
+    let add_user = |name| Operation::Auth(AuthRequest::AddUser { name, password: Some("secret") });
+    assert_eq!(summary(Operation::put(b"k\n", b"secret")), r#"put "k\n""#);
+    assert_eq!(summary(add_user("a\nb")), "add user a?b");
+    assert!(summary(Operation::get(&[b'k'; 9999])).len() < 300);
+    assert_eq!(Store::default().summarize(Action::Request(&[255])), "a malformed request");
+}

@@ -1,0 +1,146 @@
+//! Writes the node's part of the audit log: changes, requests of operators with their outcomes, and refusals.
+
+use iosdb_core::{
+    Caller, ConnectionId, Index, Note, Output, Span, Time,
+    fair::Tenant,
+    message::{Admin, ClientResponse, RequestKey},
+};
+use iosdb_net::LogLimiter;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The refusals of one tenant that are logged before its rate limit begins.
+const REFUSALS_BURST: u32 = 10;
+/// The most tenants with a rate limit of their own. Further ones share one.
+const LIMITERS_MAX: usize = 1024;
+/// All rate limits start anew after this time, so that a tenant cannot silence the log for long.
+const LIMITERS_TTL: Span = Span::secs(60);
+/// The most downloads that are remembered, and the most requests that wait for an answer.
+const REMEMBERED_MAX: usize = 64;
+/// The node sends no answer if the client has disconnected.
+const ANSWER_TIMEOUT: Span = Span::secs(30);
+
+/// A request of an operator that has no answer yet.
+struct Pending {
+    client: (ConnectionId, RequestKey),
+    caller: Caller,
+    request: String,
+    deadline: Time,
+}
+
+impl Pending {
+    fn log(&self, outcome: &str) {
+        let Self { caller, request, .. } = self;
+        tracing::info!(target: "audit", %caller, %request, outcome, "administration answered");
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct AuditLog {
+    limiters: BTreeMap<Option<Tenant>, LogLimiter>,
+    limiters_end: Time,
+    /// The callers that have recently read a block, with the index of its snapshot.
+    downloads: VecDeque<(Caller, Index)>,
+    pending: VecDeque<Pending>,
+}
+
+impl AuditLog {
+    #[inline]
+    pub(crate) fn observe(&mut self, now: Time, output: &Output) {
+        match output {
+            Output::Note(note @ (Note::Audit { .. } | Note::Admin { .. } | Note::Denied { .. })) => self.log(now, note),
+            Output::Reply { connection, response } if !self.pending.is_empty() => {
+                self.log_answer(*connection, response)
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs the requests that got no answer, and the number of refusals that no line has reported.
+    pub(crate) fn expire(&mut self, now: Time) {
+        while let Some(pending) = self.pending.pop_front_if(|first| first.deadline <= now) {
+            pending.log("unknown");
+        }
+        if now >= self.limiters_end {
+            self.limiters_end = now + LIMITERS_TTL;
+            let suppressed: u64 = std::mem::take(&mut self.limiters).values().map(LogLimiter::suppressed).sum();
+            if suppressed > 0 {
+                tracing::warn!(target: "audit", suppressed, "further requests were refused");
+            }
+        }
+    }
+
+    #[cold]
+    fn log(&mut self, now: Time, note: &Note) {
+        match note {
+            Note::Audit { index, caller, what } => tracing::info!(target: "audit", %caller, %what, %index, "changed"),
+            Note::Denied { caller, denial, request } => {
+                if let Some(suppressed) = self.limiter_of(caller.borrowed().tenant()).record(now) {
+                    tracing::warn!(target: "audit", %caller, %request, ?denial, suppressed, "refused");
+                }
+            }
+            Note::Admin { caller, request, client } if !self.continues_download(caller, request) => {
+                let change = if let Admin::ChangeMembers { change, .. } = &**request { Some(change) } else { None };
+                let change = change.map(tracing::field::debug);
+                tracing::info!(target: "audit", %caller, %request, change, "administration requested");
+                let Some((connection, tag)) = *client else { return };
+                if self.pending.len() == REMEMBERED_MAX {
+                    self.pending.drain(..1).for_each(|oldest| oldest.log("unknown"));
+                }
+                self.pending.push_back(Pending {
+                    client: (connection, RequestKey::Tag(tag)),
+                    caller: caller.clone(),
+                    request: request.to_string(),
+                    deadline: now + ANSWER_TIMEOUT,
+                });
+            }
+            _ => {}
+        }
+    }
+
+    #[cold]
+    fn log_answer(&mut self, connection: ConnectionId, response: &ClientResponse) {
+        let Some(position) = self.pending.iter().position(|it| it.client == (connection, response.key())) else {
+            return;
+        };
+        let outcome = match response {
+            ClientResponse::Done { .. } | ClientResponse::SnapshotBlock { .. } => "accepted",
+            ClientResponse::Snapshot { .. } => "there is no such block",
+            ClientResponse::Refused { refusal, .. } => &refusal.to_string(),
+            _ => return,
+        };
+        self.pending[position].log(outcome);
+        self.pending.remove(position);
+    }
+
+    fn limiter_of(&mut self, tenant: Tenant) -> &mut LogLimiter {
+        let has_own = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
+        self.limiters.entry(has_own.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
+    }
+
+    /// Whether a request is for a further block of a backup that is in the log. A client may begin with any block.
+    fn continues_download(&mut self, caller: &Caller, request: &Admin) -> bool {
+        let Admin::SnapshotBlock { seal, number } = request else { return false };
+        let download = (caller.clone(), seal.index);
+        if self.downloads.contains(&download) {
+            return *number > 0;
+        }
+        self.downloads.push_front(download);
+        self.downloads.truncate(REMEMBERED_MAX);
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_limits_are_bounded_in_number_and_in_time() {
+        let mut log = AuditLog::default();
+        for now in [Time(1), Time(1) + LIMITERS_TTL] {
+            log.expire(now);
+            let lines = (0..9999).filter_map(|tenant| log.limiter_of(Tenant(tenant)).record(now)).count();
+            assert_eq!(lines, LIMITERS_MAX + REFUSALS_BURST as usize + 1);
+        }
+    }
+}
