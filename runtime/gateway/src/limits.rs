@@ -20,8 +20,8 @@ pub struct Limits {
     pub transaction_operations_max: usize,
     /// Maximum bytes of one message from a client.
     pub message_bytes_max: usize,
-    /// While all calls together hold more bytes than this, large requests are refused. Long ranges in
-    /// progress hold at most as much.
+    /// While all calls together hold more bytes than this, large requests are refused, except from tenants that have
+    /// few. Long ranges in progress hold at most as much, and a reserve.
     pub request_memory_max: usize,
     /// A stream pauses while its client has more than this many bytes of unread replies. The watches of a stream pause
     /// once as many bytes of their events wait besides.

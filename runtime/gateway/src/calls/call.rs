@@ -22,6 +22,8 @@ use std::{cell::RefCell, future::poll_fn, rc::Rc, task::Poll};
 
 /// A request of up to this many bytes needs less memory than its call, and is never refused for lack of memory.
 const SMALL_REQUEST_BYTES: usize = 4 << 10;
+/// A tenant may use this fraction of the memory for requests even if others have filled it.
+const GUARANTEED_SHARE_DIVISOR: usize = 64;
 /// A message of up to this many bytes is sent in one piece, even if it could share a part with others.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// How often a call that waits for memory looks whether there is room.
@@ -97,10 +99,14 @@ impl Call {
     /// Counts a request toward the call's memory until the call ends. Fails if there is no room for it.
     pub fn hold(&self, bytes: usize) -> Result<(), Error> {
         if bytes > SMALL_REQUEST_BYTES {
-            if self.inbox.borrow().memory.total() > self.limits().request_memory_max {
+            let (limit, tenant) = (self.limits().request_memory_max, self.inbox.borrow().tenant);
+            let holds_much = self.shared.borrow().request_bytes.of(tenant) > limit / GUARANTEED_SHARE_DIVISOR;
+            if holds_much && self.inbox.borrow().memory.total() > limit {
                 return Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory));
             }
             self.charge_memory(bytes);
+            self.inbox.borrow_mut().request_bytes += bytes;
+            self.shared.borrow_mut().request_bytes.add(tenant, bytes);
         }
         Ok(())
     }

@@ -6,8 +6,17 @@ use crate::{
     ids::CallId,
     refusals::Limit,
 };
-use iosdb_core::Span;
-use std::{cell::RefCell, collections::BTreeSet, future::poll_fn, rc::Rc, task::Poll};
+use iosdb_core::{
+    Span,
+    fair::{Shares, Tenant},
+};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    rc::Rc,
+    task::Poll,
+};
 
 /// The memory of one long range: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
@@ -16,32 +25,41 @@ pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
 pub(super) struct LongReplies {
-    granted: usize,
-    /// The oldest call goes first.
-    waiting: BTreeSet<CallId>,
+    granted: Shares,
+    /// Has no empty set.
+    waiting: BTreeMap<Tenant, BTreeSet<CallId>>,
+}
+
+impl LongReplies {
+    fn stop_waiting(&mut self, tenant: Tenant, call: CallId) {
+        if self.waiting.get_mut(&tenant).is_some_and(|calls| calls.remove(&call) && calls.is_empty()) {
+            self.waiting.remove(&tenant);
+        }
+    }
 }
 
 /// A call's permit for a long reply, or its place in the queue for one. Dropping it gives either up.
 pub(crate) struct LongReply {
     call: CallId,
+    tenant: Tenant,
     shared: Rc<RefCell<Shared>>,
     is_granted: bool,
 }
 
 impl LongReply {
     pub fn request(call: &Call) -> Self {
-        call.shared.borrow_mut().long_replies.waiting.insert(call.id);
-        Self { call: call.id, shared: call.shared.clone(), is_granted: false }
+        let tenant = call.inbox.borrow().tenant;
+        call.shared.borrow_mut().long_replies.waiting.entry(tenant).or_default().insert(call.id);
+        Self { call: call.id, tenant, shared: call.shared.clone(), is_granted: false }
     }
 
     /// Takes the permit if it is this call's turn.
     pub fn is_granted(&mut self) -> bool {
         let shared = &mut *self.shared.borrow_mut();
-        let (replies, permits) =
-            (&mut shared.long_replies, (shared.limits.request_memory_max / REPLY_MEMORY_BYTES).max(1));
-        if replies.granted < permits && replies.waiting.first() == Some(&self.call) {
-            replies.waiting.pop_first();
-            (replies.granted, self.is_granted) = (replies.granted + 1, true);
+        if next_call(shared) == Some(self.call) {
+            shared.long_replies.stop_waiting(self.tenant, self.call);
+            shared.long_replies.granted.add(self.tenant, 1);
+            self.is_granted = true;
             wake_next(shared);
         }
         self.is_granted
@@ -61,12 +79,24 @@ impl LongReply {
 impl Drop for LongReply {
     fn drop(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
-        shared.long_replies.waiting.remove(&self.call);
-        shared.long_replies.granted -= usize::from(self.is_granted);
+        shared.long_replies.stop_waiting(self.tenant, self.call);
+        if self.is_granted {
+            shared.long_replies.granted.subtract(self.tenant, 1);
+        }
         wake_next(shared);
     }
 }
 
+/// The call that may take a permit now: the oldest one of the tenant that has the fewest.
+fn next_call(shared: &Shared) -> Option<CallId> {
+    let LongReplies { granted, waiting } = &shared.long_replies;
+    let permits = (shared.limits.request_memory_max / REPLY_MEMORY_BYTES).max(1);
+    let (tenant, calls) = waiting.iter().min_by_key(|(tenant, calls)| (granted.of(**tenant), calls.first()))?;
+    calls.first().copied().filter(|_| granted.has_room(*tenant, permits))
+}
+
 fn wake_next(shared: &mut Shared) {
-    shared.timers.extend(shared.long_replies.waiting.first().map(|call| (shared.now, *call)));
+    if let Some(call) = next_call(shared) {
+        shared.timers.insert((shared.now, call));
+    }
 }

@@ -51,6 +51,8 @@ pub(super) struct Shared {
     pub reached_limits: ReachedLimits,
     /// The number of calls of each tenant.
     pub calls: Shares,
+    /// The bytes of the large requests that the calls of each tenant hold.
+    pub request_bytes: Shares,
     pub sessions: Sessions,
     pub last_request: RequestId,
     pub recipients: BTreeMap<RequestId, Recipient>,
@@ -73,6 +75,7 @@ impl Shared {
             sessions: Sessions::new(limits, reached_limits.clone(), seed),
             reached_limits,
             calls: Shares::default(),
+            request_bytes: Shares::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),
             timers: BTreeSet::new(),

@@ -1,7 +1,7 @@
 //! Requests that touch more keys or bytes than fit into one reply of the store.
 
 use super::{
-    World, bytes, failure,
+    CONNECTION, World, bytes, failure,
     limits::{MIB, put},
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    LeaseId, Span,
+    Caller, LeaseId, Span,
     service::{Access, Service},
 };
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
@@ -230,4 +230,16 @@ fn sorted_ranges_wait_for_memory_for_their_keys() {
         assert_eq!(call.next::<RangeResponse>(&mut world).unwrap().kvs.len(), keys.len());
         world.wait(Span::millis(100));
     }
+}
+
+#[test]
+fn unread_ranges_of_one_user_keep_no_large_request_of_another_out() {
+    let mut world = world_with(8, MIB);
+    world.reconnect_with(Limits { request_memory_max: 1000, ..Limits::default() });
+    let mut unread = [(); 3].map(|()| world.open("/etcdserverpb.KV/Range", &[]));
+    let padded = RangeRequest { range_end: vec![b'z'; 5000].into(), ..all_keys() };
+    unread.iter_mut().zip([&padded, &all_keys(), &all_keys()]).for_each(|(call, request)| call.send(request));
+    world.run();
+    world.gateway.set_caller(CONNECTION, Caller::ANONYMOUS.with_user("ada").unwrap());
+    assert_eq!(world.call::<RangeResponse>("/etcdserverpb.KV/Range", &padded).unwrap().kvs.len(), 8);
 }
