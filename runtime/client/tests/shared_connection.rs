@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use iosdb_client::driver::{Driver, DriverOptions};
 use iosdb_core::{
-    ClusterId, Index, NodeId, Revision, SessionId, Span,
+    ClusterId, Credentials, Index, NodeId, Revision, SessionId, Span,
     client::{ClientOptions, Outcome},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey},
     service::Access,
@@ -197,4 +197,17 @@ fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
     let Outcome::NotDone { why } = completion.unwrap().outcome else { panic!("expected `NotDone`") };
     assert!(why.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{why}");
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the other cluster was asked to write");
+}
+
+#[test]
+fn a_connection_sends_nothing_if_its_login_cannot_be_encoded() {
+    let mut node = Node::new();
+    let address = node.listener.local_addr().unwrap().to_string();
+    let credentials = Some(Credentials { user: "ada".into(), password: "x".repeat(1 << 16) });
+    let client = ClientOptions { credentials, ..ClientOptions::default() };
+    let mut driver = Driver::new(&[address], DriverOptions { sessions: 1, connections: 1, client }).unwrap();
+    let deadline = driver.now() + Span::secs(30);
+    driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
+    run_until(&mut driver, &mut node, |_, node| node.peers.len() > 1);
+    assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the write was sent without its user");
 }
