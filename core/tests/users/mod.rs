@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, Change, Configuration, ConfigurationDraft, ConnectionId, Index, Input, NodeId, NodeStep, Note, Options,
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, USERS_LEVEL, journal,
-    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
     service::Service,
 };
@@ -229,4 +229,28 @@ fn the_hash_of_the_state_needs_the_right_to_monitor() {
         other => panic!("{other:?}"),
     });
     assert_eq!(hashes, [0, world.cluster.node(N0).unwrap().status().state_hash]);
+}
+
+#[test]
+fn a_new_leader_denies_no_user_that_it_has_yet_to_learn_of() {
+    let (mut world, new) = (World::new(), NodeId(1));
+    world.manage(N0, AuthRequest::AddUser { name: "bob", password: None });
+    let (cluster, bob) = (&mut world.cluster, Caller::ANONYMOUS.with_user("bob").unwrap());
+    cluster.stop(N0);
+    cluster.now = cluster.now + Span::secs(2);
+    let mut has_lagged = false;
+    while let node = cluster.node(new).unwrap()
+        && node.status().role != Role::Leader
+    {
+        has_lagged |= node.status().role == Role::Recovering && node.service().identify(bob.borrowed()).is_err();
+        let request = ClientRequest::new(1, Body::Register).by(bob.clone());
+        cluster.step(new, Input::Client { connection: ConnectionId(2), request });
+        assert!(!matches!(cluster.last_response, Some(ClientResponse::Refused { refusal: Refusal::Denied(_), .. })));
+        match cluster.network.pop_front() {
+            Some(envelope) => cluster.deliver(envelope),
+            None => assert!(cluster.wake(new)),
+        }
+    }
+    assert!(has_lagged);
+    world.register(new, "bob");
 }
