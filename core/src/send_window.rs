@@ -18,6 +18,8 @@
 //! - When both directions of a link are busy, they *share* one round trip. If one send window then permitted more
 //!   delay, it would starve the other, so both permit the same delay. Their base delay also does not expire, because a
 //!   new sample of it would include the other direction's queue.
+//! - Bytes in flight cannot be overtaken. So while several users write, the send window is *short*: it permits a
+//!   fraction of the target delay, and a flood waits in the fair queue instead.
 //!
 //! A send window only delays sending. Safety does not depend on it.
 
@@ -38,6 +40,11 @@ const PERIOD_TIMEOUTS: u64 = 4;
 const RATE_GROWTH_DIVISOR: u64 = 4;
 /// The permitted delay of a shared round trip, as a multiple of the target delay.
 const SHARED_DELAY_FACTOR: u64 = 4;
+/// A short send window permits this fraction of the target delay.
+const SHORT_DELAY_DIVISOR: u64 = 32;
+/// A send window is not shortened below this many bytes. The jitter of a disk may exceed the short delay, and would
+/// otherwise shrink the send window to nothing.
+const SHORT_WINDOW_MIN: u64 = 64 << 10;
 const NANOS_PER_SECOND: u64 = Span::secs(1).0;
 
 /// The bytes in flight through one bottleneck, and their limit.
@@ -61,6 +68,8 @@ pub(crate) struct SendWindow {
     base: Option<(Span, Time)>,
     /// Whether the round trip has been shared with the opposite direction since the base delay last expired.
     is_shared: bool,
+    /// The send window is short until the first sample after this time.
+    short_until: Option<Time>,
     flights: VecDeque<Flight>,
     in_flight: u64,
 }
@@ -85,6 +94,7 @@ impl SendWindow {
             bottleneck_rate: None,
             base: None,
             is_shared: false,
+            short_until: None,
             flights: VecDeque::new(),
             in_flight: 0,
         }
@@ -115,7 +125,9 @@ impl SendWindow {
         if self.rate == 0 {
             return INITIAL_WINDOW;
         }
-        scale(self.rate, self.permitted_delay().0, NANOS_PER_SECOND).saturating_add(WINDOW_MIN).min(self.limit_max)
+        let bytes_in = |delay: Span| scale(self.rate, delay.0, NANOS_PER_SECOND).saturating_add(WINDOW_MIN);
+        let full = bytes_in(self.permitted_delay()).min(self.limit_max);
+        self.short_delay().map_or(full, |delay| full.min(bytes_in(delay).max(SHORT_WINDOW_MIN)))
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
@@ -130,6 +142,11 @@ impl SendWindow {
         if let Some((_, expires)) = &mut self.base {
             *expires = now + self.period;
         }
+    }
+
+    /// Keeps the send window short for one period.
+    pub fn shorten(&mut self, now: Time) {
+        self.short_until = Some(now + self.period);
     }
 
     /// Raises the base delay to two target delays, because acknowledgements now wait in another sender's queue. The
@@ -167,6 +184,7 @@ impl SendWindow {
 
     fn sample(&mut self, now: Time, Flight { at, bytes, bytes_ahead, .. }: Flight) {
         let delay = now.since(at).max(Span::nanos(1));
+        self.short_until.take_if(|until| *until <= now);
         self.base = match self.base {
             Some((base, expires)) if now < expires || bytes_ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
             _ => {
@@ -178,12 +196,17 @@ impl SendWindow {
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         let loads_bottleneck = 2 * total >= self.limit;
         self.rate = if loads_bottleneck || delay > self.permitted_delay() { rate } else { self.rate.max(rate) };
-        let is_saturated = loads_bottleneck && delay.times(3) >= self.permitted_delay();
+        let is_saturated = loads_bottleneck && delay.times(3) >= self.short_delay().unwrap_or(self.permitted_delay());
         self.bottleneck_rate = match self.bottleneck_rate {
             Some(known) if rate > known => Some(rate.min(known.saturating_add(known.div_ceil(RATE_GROWTH_DIVISOR)))),
             known => is_saturated.then_some(rate).or(known),
         };
         self.limit = self.limit.max(2 * total).min(self.capacity());
+    }
+
+    /// The permitted delay while the send window is short.
+    fn short_delay(&self) -> Option<Span> {
+        self.short_until.map(|_| Span(self.permitted_delay().0 - self.target.0 + self.target.0 / SHORT_DELAY_DIVISOR))
     }
 
     fn permitted_delay(&self) -> Span {
@@ -265,6 +288,15 @@ mod tests {
             let estimate = path.window.time_for(rate).unwrap();
             assert!((Span::millis(800)..Span::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
+    }
+
+    #[test]
+    fn a_short_send_window_keeps_the_bottleneck_busy_with_a_fraction_of_the_delay() {
+        let (mut path, rate, base) = (Path::new(), 50_000_000, Span::millis(2));
+        path.window.shorten(Time::ZERO + Span::secs(3));
+        let (used, longest) = path.run(rate, base);
+        assert!(used >= 95 && longest.times(3) < TARGET, "{used} % with {longest}");
+        assert!(path.run(rate, base).1 > TARGET, "the send window grows again");
     }
 
     #[test]

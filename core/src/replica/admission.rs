@@ -11,7 +11,8 @@
 //!   queued urgent bytes; beyond it, its commands are ordinary. A few small commands are treated as urgent too, so
 //!   that a flood of large values does not keep a client from taking a lock.
 //! - *Fair shares.* In both queues [tenants](crate::fair) take turns. So the expected wait of a command depends on the
-//!   queued bytes of its own tenant, and a flood is refused while the commands of others are admitted.
+//!   queued bytes of its own tenant, and a flood is refused while the commands of others are admitted. While
+//!   several users write, the send window is short. Addresses do not count here: one application has many.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
@@ -240,6 +241,8 @@ pub(super) struct Backlog {
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
+    /// The user of the last ordinary command that had one.
+    last_user: Option<Tenant>,
     /// For each group of urgent commands in flight: its send number (see [`Backlog::take_urgent`]), and its size in
     /// bytes. The send window does not count these commands.
     urgent_sends: VecDeque<(u64, u64)>,
@@ -260,6 +263,7 @@ impl Backlog {
             overloaded_until: Time::ZERO,
             urgent_bytes_by_connection: BTreeMap::new(),
             window: SendWindow::new(target, options.election_timeout, WINDOW_MAX),
+            last_user: None,
             urgent_sends: VecDeque::new(),
             urgent_bytes_in_flight: 0,
         }
@@ -322,6 +326,13 @@ impl Backlog {
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
         let (size, connection, tenant) =
             (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
+        if !request.is_urgent
+            && self.last_user != Some(tenant)
+            && request.caller.borrowed().user().is_some()
+            && self.last_user.replace(tenant).is_some()
+        {
+            self.window.shorten(turn.now);
+        }
         request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
             && connection
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))

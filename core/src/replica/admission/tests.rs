@@ -237,3 +237,17 @@ fn a_flood_neither_refuses_nor_delays_another_user() {
     });
     assert_eq!(taken, [1, 2, 3, 4, 2000].map(key));
 }
+
+#[test]
+fn only_the_writes_of_a_second_user_shorten_the_send_window() {
+    let of = |user, request| Request { caller: Caller::ANONYMOUS.with_user(user).unwrap(), ..request };
+    let next = || write(2, KIB);
+    for (second, is_short) in
+        [(of("ada", next()), false), (next(), false), (urgent(of("bob", next())), false), (of("bob", next()), true)]
+    {
+        let mut test = Fixture::new([of("ada", write(1, 32 * KIB)), second]);
+        test.send(0, 1);
+        test.backlog.acknowledge(at(1), 1);
+        assert_eq!(test.backlog.window().capacity() < 1 << 20, is_short);
+    }
+}
