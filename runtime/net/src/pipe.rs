@@ -261,8 +261,8 @@ impl Pipe {
         result.and(decrypted.map_err(|why| PipeError::Tls(why).into()))
     }
 
-    /// Moves the output of TLS to the send queue.
-    fn queue_encrypted(&mut self) {
+    /// Moves the output of TLS to the send queue. Only then can it be part of a batched write.
+    pub fn queue_encrypted(&mut self) {
         if let Some(output) = self.tls.as_mut().map(|tls| tls.take_output()).filter(|output| !output.is_empty()) {
             self.queued_bytes += output.len();
             self.queue.push_back(output.into());

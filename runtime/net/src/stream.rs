@@ -107,6 +107,11 @@ impl<M: Framed> Stream<M> {
         self.pipe.push(frame);
     }
 
+    /// See [`Pipe::queue_encrypted`].
+    pub fn queue_encrypted(&mut self) {
+        self.pipe.queue_encrypted();
+    }
+
     /// Sends as much as the socket accepts. `batched` is the result of a batched write.
     pub fn flush(&mut self, batched: Option<io::Result<usize>>) -> Result<(), StreamError> {
         Ok(self.pipe.flush(batched)?)

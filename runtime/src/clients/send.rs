@@ -66,6 +66,9 @@ impl Clients {
         }
         let mut unsent = std::mem::take(&mut self.unsent);
         for batch in unsent.chunks(BATCH_MAX) {
+            for id in batch {
+                self.table.get_mut(*id).into_iter().for_each(|connection| connection.pipe.queue_encrypted());
+            }
             self.io_batch.send(batch.iter().map(|id| self.table.get(*id)?.pipe.batch_write_data()));
             for (index, id) in batch.iter().enumerate() {
                 if let Err(why) = self.send(now, *id, self.io_batch.sent(index), inputs) {

@@ -375,6 +375,9 @@ impl Peers {
     /// the first receiver might be woken on this processor and delay the remaining sends.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
+        for number in &unsent {
+            self.sockets.get_mut(*number).into_iter().for_each(|socket| socket.stream.pipe.queue_encrypted());
+        }
         self.io_batch.send(unsent.iter().map(|number| self.sockets.get(*number)?.stream.pipe.batch_write_data()));
         for (position, number) in unsent.drain(..).enumerate() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };

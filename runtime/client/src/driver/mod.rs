@@ -709,6 +709,9 @@ impl Driver {
     fn flush(&mut self) {
         let mut unsent = std::mem::take(&mut self.connections_to_flush);
         for batch in unsent.chunks(BATCH_MAX) {
+            for key in batch {
+                self.connections.get_mut(*key).into_iter().for_each(|connection| connection.stream.queue_encrypted());
+            }
             self.io_batch.send(batch.iter().map(|key| self.connections.get(*key)?.stream.pipe().batch_write_data()));
             for (slot, key) in batch.iter().enumerate() {
                 let Some(connection) = self.connections.get_mut(*key) else { continue };
