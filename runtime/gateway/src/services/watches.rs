@@ -71,6 +71,8 @@ struct WatchStream<'c> {
     call: &'c Call,
     watches: BTreeMap<i64, StreamWatch>,
     id_by_tag: BTreeMap<RequestId, i64>,
+    /// The start revision and the id of each watch.
+    starts: BTreeSet<(Revision, i64)>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended_watches: BTreeSet<i64>,
     /// Where the search for the next automatically assigned watch id starts.
@@ -83,6 +85,8 @@ struct WatchStream<'c> {
     handled_count: u64,
     /// While a client's progress request is unanswered: the watches whose progress is not known yet.
     pending_progress: Option<BTreeSet<i64>>,
+    /// The revision of the member at the last progress request.
+    requested_revision: Revision,
     /// When to send progress notifications.
     notify_at: Option<Time>,
     /// When to reopen watches.
@@ -94,12 +98,14 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         call,
         watches: BTreeMap::new(),
         id_by_tag: BTreeMap::new(),
+        starts: BTreeSet::new(),
         ended_watches: BTreeSet::new(),
         next_auto_id: 0,
         cached_revision: Revision(0),
         messages_before_read: 0,
         handled_count: 0,
         pending_progress: None,
+        requested_revision: Revision(0),
         notify_at: None,
         retry_at: None,
     };
@@ -197,6 +203,7 @@ impl WatchStream<'_> {
             is_notification_due: false,
         };
         self.watches.insert(id, watch);
+        self.starts.insert((start, id));
         self.open(id);
         self.add_to_progress_request(id);
         if create.progress_notify {
@@ -243,6 +250,7 @@ impl WatchStream<'_> {
 
     fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
+        self.starts.remove(&(watch.start_revision, id));
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
             self.id_by_tag.remove(&tag);
@@ -375,9 +383,12 @@ impl WatchStream<'_> {
     /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.with_member(|member| member.status.revision);
-        if self.watches.values().any(|watch| watch.starts_in_future(revision)) {
+        // A client may send thousands of requests at once, so a repeated one must not visit the watches.
+        let is_repeated = self.pending_progress.is_some() && self.requested_revision == revision;
+        if is_repeated || self.starts.last().is_some_and(|(start, _)| *start > revision.next()) {
             return;
         }
+        self.requested_revision = revision;
         self.watches.values_mut().for_each(|watch| watch.request_progress(self.call, revision));
         self.pending_progress = Some(self.watches.keys().copied().collect());
         self.report_progress().await;
@@ -436,8 +447,10 @@ impl StreamWatch {
     /// Asks the member for the progress of this watch. If the watch waits to be reopened, the first response after
     /// reopening reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
-        self.progress_target = Some(revision);
-        self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
+        // With an earlier target, an answer is under way, and leads to another request if it falls short.
+        if self.progress_target.replace(revision).is_none() {
+            self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
+        }
     }
 }
 

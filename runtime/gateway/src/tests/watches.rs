@@ -296,3 +296,15 @@ fn a_learner_ends_the_stream_of_a_watch_without_a_start_revision() {
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
     assert_eq!(stream.failure().expect("the stream has ended").1, "etcdserver: rpc not supported for learner");
 }
+
+#[test]
+fn a_burst_of_progress_requests_asks_once_for_each_watch() {
+    let mut world = World::new();
+    let mut stream = open(&mut world);
+    (0..50).for_each(|_| create(&mut stream, watch("a", 0)));
+    assert_eq!(responses(&mut stream, &mut world).len(), 50);
+    world.requests.clear();
+    (0..50).for_each(|_| ask_for_progress(&mut stream));
+    assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
+    assert_eq!(world.requests.len(), 50);
+}
